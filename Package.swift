@@ -219,8 +219,7 @@ let package = Package(
             "CacheMounts", in: "Sources/Services",
             [
                 "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterModel", "Files", "Gossip", "Interfaces",
-                "OCI", "Scheduler", "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging,
-                protobuf,
+                "LLB", "OCI", "Scheduler", "Snapshots", "Solver", "Tasks", "Transfer", "Worker", logging,
             ]),
         target(
             "Cluster", in: "Sources/Services",
@@ -345,7 +344,7 @@ let package = Package(
             [
                 "CacheMap", "CacheMounts", "Cluster", "ClusterCache", "ClusterModel", "Coordinator", "Execution",
                 "GarbageCollection", "GitSource", "GoFormats", "Gossip", "Interfaces", "LLB", "OCI", "Scheduler",
-                "Simulation", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
+                "Simulation", "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
             ], settings: core),
         tool(
             "Fuzz", in: "Tools",
@@ -382,13 +381,13 @@ let package = Package(
         tests("ArchiveTests", ["Archive", "ArchiveFixtures", "ClusterModel", "OCI", "Transfer"]),
         tests("AuthorizationTests", ["Authorization", "ClusterModel"]),
         tests("BucketTests", ["Bucket", "ClusterCache", "ClusterModel", "OCI"]),
-        tests("BuildSimulationTests", ["BuildSimulation", "Simulation"]),
+        tests("BuildSimulationTests", ["BuildSimulation", "SeedFixtures", "Simulation"]),
         tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "SeedFixtures", "Simulation"]),
         tests("CacheMissTests", ["CacheMiss", "LLB", "OCI", "Transfer", protobuf]),
         tests(
             "CacheMountsTests",
             [
-                "Authorization", "BuildSimulation", "CacheMap", "CacheMounts", "Cluster", "ClusterCache",
+                "Authorization", "CacheMap", "CacheMounts", "Cluster", "ClusterCache",
                 "ClusterModel", "Contexts", "Coordinator", "Daemon", "Execution", "Files", "Gossip", "Interfaces",
                 "LLB", "NodeFixtures", "OCI", "Snapshots", "Solver", "Tasks", "Transfer", "Wire", "Worker", protobuf,
             ]),

@@ -62,7 +62,7 @@ class Cluster:
     def __init__(self, options, work, size):
         self.options, self.work, self.size = options, work, size
         self.processes, self.problems, self.cells = {}, [], {}
-        self.random, self.mount_files = random.Random(1), set()
+        self.random = random.Random(1)
 
     def command(self, name, node):
         return [self.options.peerbuild, name, "-H", f"unix://{self.work}/n{node}.sock"]
@@ -139,17 +139,15 @@ class Cluster:
         (directory / "Dockerfile").write_text("\n".join(lines) + "\n")
         flags = {"saved": ["--save", "-t", f"app:{number}"], "scope": ["--scope", f"team/job-{number}"],
                  "no-cache": ["--no-cache"]}.get(kind, [])
-        earlier, began = set(self.mount_files) if kind == "mount" else set(), time.monotonic()
+        began = time.monotonic()
         result = subprocess.run(
             ["timeout", "180", *self.command("build", node), "--progress", "plain", *flags,
              "-o", f"type=local,dest={directory}/out", directory], capture_output=True, text=True)
         seconds = time.monotonic() - began
         if result.returncode != 0:
             self.problems.append(f"{name} failed at n{node}: {result.stderr[-500:]}")
-        elif (directory / "out/name").read_text() != name or earlier - set((directory / "out/files").read_text().split()):
+        elif (directory / "out/name").read_text() != name or name not in (directory / "out/files").read_text().split():
             self.problems.append(f"{name} at n{node} has wrong files")
-        elif kind == "mount":
-            self.mount_files.add(name)
         return seconds
 
     def record(self, row, value, limit=None):
@@ -175,7 +173,7 @@ class Cluster:
             row = f"calls of a build: {kind}"
             self.record(row, calls.total(), 1.5 * smallest[row] if smallest and kind in ("saved", "scope") else None)
             if kind == "mount":
-                self.record("... `mounts` calls", calls["mounts"])
+                self.record("... `mountBranches` calls", calls["mountBranches"])
             if kind == "plain":
                 self.record(READS, calls["replicatedMaps"])
             if kind == "no-cache":

@@ -138,13 +138,16 @@ package struct Solver: Sendable {
 
     /// Returns all runs that the results of a build derive from, or whose files they read.
     package func lineage(of build: BuildID) -> Lineage {
-        var runs: Set<Lineage.Run> = []
-        for id in verticesByBuild[build] ?? [] {
-            guard let vertex = live[id] else { continue }
-            runs.formUnion(vertex.reads.runs)
-            runs.formUnion(vertex.anyResult?.lineage.runs ?? [])
+        var (runs, facts) = (Set<Lineage.Run>(), Lineage())
+        for vertex in (verticesByBuild[build] ?? []).compactMap({ live[$0] }) {
+            for var part in [vertex.reads, vertex.anyResult?.lineage ?? Lineage()] {
+                runs.formUnion(part.runs)
+                part.replaceRuns(with: [])
+                facts = Lineage(merging: [facts, part])
+            }
         }
-        return Lineage(Array(runs))
+        facts.replaceRuns(with: Array(runs))
+        return facts
     }
 
     /// Returns the builds that hold a vertex, in the order in which they joined.
@@ -186,6 +189,7 @@ package struct Solver: Sendable {
         case .refused(let id, let refusal): refused(id, refusal)
         case .unplaceable(let id, let reason): unplaceable(id, reason)
         case .inputLost(let id, let input): inputLost(id, input)
+        case .mountWritesMissing(let id, let runs): mountWritesMissing(id, runs)
         case .resultLost(let build, let edge): resultLost(edge, of: build)
         }
         drain()
@@ -259,6 +263,7 @@ package struct Solver: Sendable {
             live[id]?.skipsOptionalDevices = false
             live[id]?.failedHolders = []
             live[id]?.resultsLost = 0
+            live[id]?.mountRepairs = 0
             live[id]?.ignoresRemoteCache = false
             live[id]?.fallback = nil
             // Consumers that wanted its result before the failure stay live as long as the failed build does.

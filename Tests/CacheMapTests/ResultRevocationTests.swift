@@ -36,7 +36,9 @@ import Testing
             lineage = try Self.step(by: "b\(number)", client: "ci", in: "shop", at: 100, on: lineage)
         }
         let (origins, bank) = (lineage.origins, try #require(CacheScope("bank")))
-        #expect(origins.runs.count == (count > Lineage.originsMax ? 2 : count + 1) && origins.origins == origins)
+        #expect(
+            origins.encoded.count / Lineage.entryBytes == (count > Lineage.originsMax ? 2 : count + 1)
+                && origins.origins == origins)
         #expect(!Self.table { $0.producer = .build("b7") }.isValid(origins))
         #expect(Self.table { $0.producer = .build("other") }.isValid(origins) == (count <= Lineage.originsMax))
         #expect(Self.table { $0.scope = bank }.isValid(origins))

@@ -31,7 +31,7 @@ extension ClusterMountTests {
         func add(_ more: String) { kept.withLock { $0 += more } }
     }
 
-    /// Creates a cluster whose arbiters count at once, and whose nodes accept no warm replicas unless `change` enables them.
+    /// Creates a cluster whose nodes offer each other no replicas unless `change` enables them.
     static func with(
         _ count: Int, change: (inout NodeConfiguration) -> Void = { _ in },
         _ body: @Sendable (TestCluster) async throws -> Void
@@ -39,7 +39,7 @@ extension ClusterMountTests {
         try await TestCluster.with(
             count,
             change: {
-                ($0.mounts.warmReplicaDelay, $0.mounts.settleTime) = (.seconds(3_600), .zero)
+                $0.mounts.replicaDelay = .seconds(3_600)
                 change(&$0)
             }, body)
     }
@@ -89,27 +89,21 @@ extension ClusterMountTests {
         _ before: String, then after: String = "true", at number: Int, _ cluster: TestCluster,
         sharing: Pb_CacheSharingOpt = .shared, _ body: () async throws -> Void
     ) async throws -> String {
-        let (shown, gate, end) = (Output(), "." + UUID().uuidString, Promise<Void>())
+        let (shown, gate) = (Output(), "." + UUID().uuidString)
         let script = "\(before); echo begun; until [ -e \(gate) ]; do sleep 0.02; done; \(after)"
-        async let output = {
-            defer { end.fulfil(()) }
-            return try await run(script, at: number, cluster, sharing: sharing, shown: shown)
-        }()
+        async let output = run(script, at: number, cluster, sharing: sharing, shown: shown)
         try await TestCluster.wait("the step runs") { shown.text.contains("begun") }
         try await body()
-        // A step that runs again gets a restored directory, without the file.
-        try await TestCluster.wait("the step ends") {
-            for mount in cluster.nodes[number].mounts.all
-            where mount.state.steps.contains(where: { !$0.hasEnded && $0.use.sources.command == command(script) }) {
-                close(open("\(mount.directory.path)/\(gate)", O_CREAT | O_RDONLY | O_CLOEXEC, 0o644))
-            }
-            return end.outcome != nil
+        for branch in cluster.nodes[number].mounts.table.branches where !branch.holders.isEmpty {
+            try Data().write(
+                to: URL(fileURLWithPath: "\(cluster.nodes[number].mounts.storage.path(of: branch.id))/\(gate)"))
         }
         return try await output.replacing("begun\n", with: "")
     }
 
-    private static func command(_ script: String) -> UInt64 {
-        StepSources(command: step(script).meta.args).command
+    /// The path of a node's first directory.
+    static func directory(at node: Node) throws -> String {
+        node.mounts.storage.path(of: try #require(node.mounts.table.branches.first { $0.record.hasDirectory }).id)
     }
 
     static func mounts(of node: Node) async throws -> [CacheUsage] {
@@ -118,7 +112,7 @@ extension ClusterMountTests {
 
     static func version(at node: Node) async throws -> Digest {
         let mounts = node.mounts
-        for mount in mounts.all { await mounts.save(mount) }
-        return try #require(mounts.snapshotLayers.values.first)
+        for branch in mounts.table.branches { await mounts.save(branch.id) }
+        return try #require(mounts.table.branches.compactMap(\.record.layer).first)
     }
 }

@@ -62,93 +62,46 @@ struct ClusterMountTests {
             let container = try await node.steps.openContainer(
                 ContainerRequest(mounts: mounts.map { .init($0, tree: .none) }), trees: [root, nil],
                 context: OperationContext())
-            let path = try #require(node.mounts.all.first).directory.path
+            let path = try Self.directory(at: node)
             #expect(
                 try FileManager.default.contentsOfDirectory(atPath: path).sorted() == ["cancelled", "failed", "good"])
             try await container.release()
         }
     }
 
-    @Test(arguments: [Pb_CacheSharingOpt.shared, .private])
-    func `concurrent steps keep their disjoint changes, and run once`(sharing: Pb_CacheSharingOpt) async throws {
-        try await Self.with(3) { cluster in
-            let files = "busybox mkdir d e; for f in d/p e/q r old1 old2; do echo 0 > $f; done"
-            try await Self.run(files, at: 2, cluster, sharing: sharing)
-            let last = "echo 1 > d/p; echo 1 > one; busybox rm old1"
-            let log = try await Self.during("true", then: last, at: 0, cluster, sharing: sharing) {
-                // A private step gets a second directory on the same node.
-                let script = "echo 2 > e/q; echo 2 > two; busybox rm old2"
-                try await Self.run(script, at: sharing == .shared ? 1 : 0, cluster, sharing: sharing)
+    @Test(arguments: [Pb_CacheSharingOpt.shared, .private, .locked])
+    func `overlapping steps on two nodes run once, each on its own branch`(sharing: Pb_CacheSharingOpt) async throws {
+        try await Self.with(2) { cluster in
+            try await Self.run("echo 0 > index", at: 0, cluster, sharing: sharing)
+            _ = try await Self.version(at: cluster.nodes[0])
+            let first = try await Self.during("echo 1 >> index", then: "cat index", at: 0, cluster, sharing: sharing) {
+                let second = try await Self.run("echo 2 >> index; cat index", at: 1, cluster, sharing: sharing)
+                #expect(second == "0\n2\n")
             }
-            #expect(log.isEmpty)
-            for node in 0..<3 {
-                let seen = try await Self.run("busybox grep -r . *", at: node, cluster, sharing: sharing)
-                #expect(seen == "d/p:1\ne/q:2\none:1\nr:0\ntwo:2\n")
+            #expect(first == "0\n1\n")
+            #expect(try await Self.run("cat index", at: 0, cluster, sharing: sharing) == "0\n2\n")
+        }
+    }
+
+    @Test func `a step on another node never gets a file that a running step has half written`() async throws {
+        try await Self.with(2) { cluster in
+            try await Self.run("echo > old", at: 0, cluster)
+            _ = try await Self.version(at: cluster.nodes[0])
+            try await Self.during("echo half > f", then: "echo whole >> f", at: 0, cluster) {
+                try await Self.run("echo > neighbour", at: 0, cluster)
+                let seen = try await Self.run("echo *", at: 1, cluster)
+                #expect(seen == "old\n")
             }
         }
     }
 
-    @Test func `finished writes are synchronized even while other steps write to the directory`() async throws {
+    @Test func `a mount gets its initial content once, and a copy keeps the changes to it`() async throws {
         try await Self.with(2) { cluster in
-            try await Self.run("busybox mkdir d e; echo 0 > d/n; echo 0 > gone", at: 0, cluster)
-            let churn = """
-                (cd e; while :; do busybox mkdir -p t/u; echo x >> t/u/f; busybox mv t/u t/v; busybox rm -r t; \
-                echo x >> log; sleep 0.01; done 2>/dev/null &)
-                """
-            try await Self.during(churn + "; echo > first", at: 0, cluster) {
-                try await Self.during("echo > second", then: "echo late > third", at: 1, cluster) {
-                    for round in 0..<6 {
-                        let script = "cat d/n; echo \(round + 1) > d/n; busybox rm -f gone"
-                        let seen = try await Self.run(script, at: round % 2, cluster)
-                        #expect(seen == "\(round)\n")
-                    }
-                }
-            }
-            let seen = try await Self.run("cat d/n first second third; [ ! -e gone ]", at: 0, cluster)
-            #expect(seen == "6\n\n\nlate\n")
-        }
-    }
-
-    @Test func `a merge replaces no file under a step that holds a file lock`() async throws {
-        try await Self.with(2) { cluster in
-            try await Self.run("echo old > f; echo > lock", at: 0, cluster)
-            try await Self.run("true", at: 1, cluster)
-            let path = try #require(cluster.nodes[1].mounts.all.first).directory.path
-            let lock = try FileHandle(forWritingTo: URL(fileURLWithPath: path + "/lock"))
-            try await Self.during("true", at: 1, cluster) {
-                // Locked on the step's behalf, because busybox may lack flock.
-                #expect(flock(lock.fileDescriptor, LOCK_EX) == 0)
-                try await Self.run("echo new > f; busybox touch lock", at: 0, cluster)
-                let shown = Output()
-                async let seen = Self.run("cat f; busybox stat -c %i lock", at: 1, cluster, shown: shown)
-                try await TestCluster.wait("the step waits") { shown.text.contains("release its file locks") }
-                #expect(try String(contentsOfFile: path + "/f", encoding: .utf8) == "old\n")
-                var status = stat()
-                #expect(fstat(lock.fileDescriptor, &status) == 0 && flock(lock.fileDescriptor, LOCK_UN) == 0)
-                let output = try await seen
-                #expect(output == "new\n\(status.st_ino)\n")
-            }
-        }
-    }
-
-    @Test func `initializing a mount from its source on a second node does not undo another node's writes`()
-        async throws
-    {
-        try await Self.with(2) { cluster in
-            try FileManager.default.createDirectory(
-                atPath: cluster.context + "/etc/d", withIntermediateDirectories: true)
-            for name in ["d/a", "b"] {
+            for name in ["a", "b"] {
                 try Data("0\n".utf8).write(to: URL(fileURLWithPath: "\(cluster.context)/etc/\(name)"))
             }
-            let shown = Output()
-            let gated = "echo begun; until [ -e go ]; do sleep 0.02; done"
-            async let late = Self.run(gated, at: 1, cluster, from: "/etc", shown: shown)
-            try await TestCluster.wait("it runs") { shown.text.contains("begun") }
-            try await Self.run("echo 1 > d/a; busybox rm b", at: 0, cluster, from: "/etc")
-            let directory = try #require(cluster.nodes[1].mounts.all.first).directory
-            try Data("2\n".utf8).write(to: URL(fileURLWithPath: directory.path + "/go"))
-            _ = try await late
-            #expect(try await Self.run("busybox grep -r . *", at: 1, cluster, from: "/etc") == "d/a:1\ngo:2\n")
+            try await Self.run("echo 1 > a; busybox rm b", at: 0, cluster, from: "/etc")
+            #expect(try await Self.run("busybox grep -H . [ab]", at: 1, cluster, from: "/etc") == "a:1\n")
         }
     }
 
@@ -171,13 +124,14 @@ struct ClusterMountTests {
     ///
     /// The `parallel` steps run first; `filtered` makes the last step ignore the cache.
     private static func build(
-        _ parallel: [String], then last: String, filtered: Bool = false, _ cluster: TestCluster
+        _ parallel: [String], then last: String, filtered: Bool = false, id: String = "/c", _ cluster: TestCluster
     ) async throws -> String {
         var graph = TestGraph()
         let root = graph.directory()
-        let steps = parallel.map { script in graph.add(.with { ($0.inputs, $0.exec) = ([root], step(script)) }) }
+        let steps = parallel.map { script in graph.add(.with { ($0.inputs, $0.exec) = ([root], step(script, id: id)) })
+        }
         let joined = graph.pass(root, requiring: steps)
-        let target = graph.add(.with { ($0.inputs, $0.exec) = ([joined], step(last)) })
+        let target = graph.add(.with { ($0.inputs, $0.exec) = ([joined], step(last, id: id)) })
         var definition = try graph.definition(for: target)
         if filtered { definition.metadata[target.digest] = .with { $0.ignoreCache = true } }
         let name = UUID().uuidString
@@ -195,6 +149,16 @@ struct ClusterMountTests {
             }
             let seen = try await Self.build(meeting, then: "echo * > /out", cluster)
             #expect(seen == "one two\n")
+        }
+    }
+
+    @Test func `a step that was cached with another mount ID runs again when a later one needs its files`() async throws
+    {
+        try await Self.with(1) { cluster in
+            for id in ["one", "two"] {
+                let seen = try await Self.build(["echo > package"], then: "echo * \(id) > /out", id: id, cluster)
+                #expect(seen == "package \(id)\n")
+            }
         }
     }
 
@@ -216,8 +180,8 @@ struct ClusterMountTests {
         }
     }
 
-    @Test func `steps on three nodes with a locked mount each see all earlier writes`() async throws {
-        try await Self.with(3) { cluster in
+    @Test func `steps on three nodes with a single-branch mount each see all earlier writes`() async throws {
+        try await Self.with(3, change: { $0.mounts.singleBranch = ["/c"] }) { cluster in
             let counts = try await withThrowingTaskGroup(of: String.self) { group in
                 for number in 0..<6 {
                     group.addTask {
@@ -227,28 +191,11 @@ struct ClusterMountTests {
                 return try await group.reduce(into: [String]()) { $0.append($1) }
             }
             #expect(counts.sorted().joined() == "1\n2\n3\n4\n5\n6\n")
-        }
-    }
-
-    @Test func `a locked mount stays locked when its arbiter dies`() async throws {
-        try await Self.with(3) { cluster in
-            try await Self.run("echo > n", at: 0, cluster, sharing: .locked)
-            let name = ClusterMounts.name(of: try #require(cluster.nodes[0].mounts.all.first).directory.key)
-            let owner = RendezvousHash.owner(of: name, among: cluster.nodes.map(\.selfID))
-            let arbiter = try #require(cluster.nodes.firstIndex { $0.selfID == owner })
-            let (holder, waiter, shown) = ((arbiter + 1) % 3, (arbiter + 2) % 3, Output())
-            let gated = "echo begun; until [ -e go ]; do sleep 0.05; done; echo >> n"
-            async let held = Self.run(gated, at: holder, cluster, sharing: .locked, shown: shown)
-            try await TestCluster.wait("it has the lock") { shown.text.contains("begun") }
-            async let count = Self.run("wc -l < n", at: waiter, cluster, sharing: .locked, shown: shown)
-            try await TestCluster.wait("the other one waits") { shown.text.contains("locked") }
-            await cluster.nodes[arbiter].peers.links.stop()
-            try await TestCluster.wait("the arbiter counts as dead") {
-                [holder, waiter].allSatisfy { cluster.nodes[$0].cluster.livePeers.count == 1 }
-            }
-            let directory = try #require(cluster.nodes[holder].mounts.all.first).directory
-            try Data().write(to: URL(fileURLWithPath: directory.path + "/go"))
-            #expect(try await (held, count).1 == "2\n")
+            // The last write survives the loss of its node's branches at once.
+            try await Self.run("echo >> n", at: 0, cluster)
+            try await cluster.nodes[0].cache.removeUsage(Self.mounts(of: cluster.nodes[0])) { _ in }
+            let count = try await Self.run("wc -l < n", at: 1, cluster)
+            #expect(count == "7\n")
         }
     }
 
@@ -284,7 +231,8 @@ struct ClusterMountTests {
                 try await Self.run("echo > y; echo *", at: 0, cluster, id: "/own1"),
                 try await Self.run("echo *", at: 1, cluster, id: "/own1"),
             ]
-            #expect(seen.joined() == "old\nold older\na\na\na b\nx\ny\nx\n")
+            let warning = /peerbuild: warning: .* --local-cache-mount names it\n/
+            #expect(seen.joined().replacing(warning, with: "!") == "old\nold older\na\na\na b\nx\n!y\nx\n")
         }
     }
 
@@ -296,7 +244,8 @@ struct ClusterMountTests {
             let path = try #require(try cluster.nodes[0].stores.snapshots.storedPath(of: file, in: layer))
             let damaged = try FileHandle(forWritingTo: URL(fileURLWithPath: path))
             try damaged.write(contentsOf: Data("wrong".utf8))
-            #expect(try await Self.run("cat f", at: 1, cluster) == "right\n")
+            let seen = try await Self.run("cat f", at: 1, cluster)
+            #expect(seen == "right\n")
         }
     }
 
@@ -304,6 +253,32 @@ struct ClusterMountTests {
         try await Self.with(3, change: { $0.mounts.bytesMax = 1_000 }) { cluster in
             try await Self.run("busybox head -c 2000 /dev/zero > big", at: 2, cluster)
             #expect(try await Self.build([], then: "echo * > /out", cluster) == "big\n")
+        }
+    }
+
+    @Test func `steps that lock the same mounts in different orders neither deadlock nor meet`() async throws {
+        try await Self.with(1) { cluster in
+            try await withThrowingTaskGroup(of: String.self) { group in
+                for turn in 0..<8 {
+                    group.addTask {
+                        try await Self.run(
+                            "busybox mkdir busy /tmp/busy && busybox rmdir busy /tmp/busy", at: 0, cluster,
+                            id: ["a", "b"][turn % 2], sharing: .locked, other: ["b", "a"][turn % 2])
+                    }
+                }
+                for try await output in group { #expect(output == "") }
+            }
+        }
+    }
+
+    @Test func `concurrent steps fill a new shared mount with its initial content once`() async throws {
+        try await Self.with(1) { cluster in
+            for number in 0..<200 { try Data().write(to: URL(fileURLWithPath: "\(cluster.context)/etc/n\(number)")) }
+            try await withThrowingTaskGroup(of: String.self) { group in
+                for _ in 0..<4 { group.addTask { try await Self.run("echo n* | wc -w", at: 0, cluster, from: "/etc") } }
+                for try await output in group { #expect(output == "200\n") }
+            }
+            #expect(cluster.nodes[0].mounts.table.branches.count == 1)
         }
     }
 
@@ -317,44 +292,18 @@ struct ClusterMountTests {
     }
 
     @Test func `an idle node fetches warm replicas, which survive their holder`() async throws {
-        try await Self.with(2, change: { $0.mounts.warmReplicaDelay = .zero }) { cluster in
+        try await Self.with(2, change: { $0.mounts.replicaDelay = .zero }) { cluster in
             for script in ["busybox head -c 9999 /dev/urandom > a", "echo > b"] {
                 try await Self.run(script, at: 0, cluster)
                 let layer = try await Self.version(at: cluster.nodes[0])
                 try await TestCluster.wait("the spare is there") {
-                    cluster.nodes[1].mounts.snapshotLayers.values.contains(layer)
+                    cluster.nodes[1].mounts.table.branches.contains { $0.record.layer == layer }
                 }
             }
             try await cluster.nodes[0].cache.removeUsage(Self.mounts(of: cluster.nodes[0])) { _ in }
             let shown = Output()
             try await Self.run("echo *", at: 1, cluster, shown: shown)
-            #expect(shown.text.hasSuffix("a b\n") && !shown.text.contains("merging"))
-        }
-    }
-
-    @Test func `a mount message survives a round trip, and no truncation decodes to the same message`() throws {
-        var status = MountStatus(generation: MountGeneration().reset(by: 7, unixMilliseconds: 8))
-        status.failure = .init(reason: "too large", isPermanent: true)
-        (status.hasUnfinishedFiles, status.conflictingCommands) = (true, [1, .max])
-        status.partialPaths = [[97, 47, 98]]
-        status.listing = MountListing(
-            active: [PeerID(rawValue: 1)], idle: [PeerID(rawValue: 2)], version: status.version)
-        let snapshot = TrackedMount.Snapshot(
-            layer: LayerDescriptor(id: .of([2]), bytes: 3), vector: status.vector, isLocked: true)
-        for message: MountMessage in [
-            .find(status.generation, nil, lists: false),
-            .find(status.generation, HolderState(number: 4, idle: nil), lists: true),
-            .find(status.generation, HolderState(number: 5, idle: status.version), lists: false),
-            .status(status), .open(generation: 7, beyond: status.vector), .snapshot(nil),
-            .snapshot(snapshot), .verify(.of([6])),
-            .replicate(id: "/c", scope: try #require(CacheScope("a/b")), bytes: 9, isUrgent: true),
-            .done(refusal: "no"), .working,
-        ] {
-            let bytes = try message.encoded(about: Digest.of([1]).hex)
-            let matches = (0...bytes.count).filter {
-                (try? MountMessage.decode(Array(bytes[..<$0])))?.message == message
-            }
-            #expect(matches == [bytes.count])
+            #expect(shown.text.hasSuffix("a b\n") && !shown.text.contains("copying"))
         }
     }
 }

@@ -30,8 +30,6 @@ struct ScopedMountTests {
         let cluster: TestCluster
         let node: Node
         var build = BuildIdentity(id: BuildID(UUID().uuidString))
-        /// The scopes on whose writers the client's steps depend.
-        var dependencies: [CacheScope] = []
 
         init(_ scope: String, at number: Int, _ cluster: TestCluster) throws {
             (self.cluster, node) = (cluster, cluster.nodes[number % cluster.nodes.count])
@@ -53,7 +51,6 @@ struct ScopedMountTests {
             var context = OperationContext(
                 build: build, log: { if $0 == 1 { output.add(String(decoding: $1, as: UTF8.self)) } })
             (context.ignoresCache, context.secretUse) = (noCache, secretUse)
-            context.dependsOnCacheMount = { [dependencies] in dependencies.contains($1) }
             _ = try await node.steps.execute(op, platform: nil, resources: nil, inputs: [try root], context: context)
             return output.text
         }
@@ -80,41 +77,15 @@ struct ScopedMountTests {
             #expect(try await main.files() == ["m:main", "r:root", "t:main"])
             #expect(try await team.files() == ["r:root", "t:root"])
             #expect(try await root.files() == ["r:root", "t:root"])
-            // A step that the child finds in main's cache may have made these writes.
+            // Nothing is merged into the child's branch.
             try await main.run("echo later > n; busybox rm t")
-            #expect(try await Client("a/x/pr", at: 2, cluster).files() == ["m:main", "n:later", "p:pr"])
+            #expect(try await Client("a/x/pr", at: 2, cluster).files() == ["m:main", "p:pr", "t:main"])
             #expect(try await Mounts.mounts(of: pull.node).contains { $0.scope == pull.build.scope })
         }
     }
 
-    @Test(arguments: [1, 2])
-    func `after a conflict with its parent, a step gets the whole mount of the scope that it depends on`(
-        nodes: Int
-    )
-        async throws
+    @Test func `a step gets the files of a cached step, whether its own scope or the parent has run that`() async throws
     {
-        try await Mounts.with(nodes) { cluster in
-            let main = try Client("a", at: 0, cluster)
-            var pull = try Client("a/pr", at: 1, cluster)
-            try await main.run("echo 0 > db")
-            try await pull.run("echo pr > db-wal")
-            try await main.run("echo 1 > db")
-            pull.dependencies = [pull.build.scope, main.build.scope]
-            #expect(try await pull.files() == ["db:0", "db-wal:pr"])
-            func isValid(writerOf scope: CacheScope, in reader: CacheScope) -> Bool {
-                var lineage = Lineage()
-                lineage.mark(Lineage.marker(ofCacheMount: "/c", in: scope))
-                return pull.node.records.invalidations.table.isValid(lineage, in: reader)
-            }
-            #expect(isValid(writerOf: pull.build.scope, in: pull.build.scope))
-            pull.dependencies = [main.build.scope]
-            #expect(try await pull.files() == ["db:1"])
-            #expect(!isValid(writerOf: pull.build.scope, in: pull.build.scope))
-            #expect(isValid(writerOf: main.build.scope, in: pull.build.scope))
-        }
-    }
-
-    @Test func `a build whose step was cached before a conflict with its parent repeats that step`() async throws {
         try await Mounts.with(1) { cluster in
             /// Adds a package to the mount's index, and then looks for it there.
             func build(_ package: String, edit: Int, in scope: String) async throws -> String {
@@ -156,7 +127,7 @@ struct ScopedMountTests {
             try await TestCluster.wait("the step runs") { output.text.contains("begun") }
             #expect(output.text == "begun\n")
             #expect(try await main.run("cat m", sharing: .locked) == "main\n")
-            #expect(pull.node.mounts.all.contains { $0.state.writers == 1 })
+            #expect(pull.node.mounts.table.branches.contains { $0.hasWriters })
             holder.cancel()
             _ = await holder.result
             // What main has discarded does not come back from the root.
@@ -180,7 +151,7 @@ struct ScopedMountTests {
         try await Mounts.with(1) { cluster in
             try await Client("a", at: 0, cluster).run("echo a > t")
             let text = "scope a \(Digest.of("/c\0".utf8).hex)"
-            let key = try #require(cluster.nodes[0].mounts.all.first).directory.key
+            let key = try #require(cluster.nodes[0].mounts.table.branches.first).id.key.hex
             #expect(Digest.of(text.utf8).hex == key)
             for scope in ["", "b"] {
                 for id in [text, key, "a//c", "../a//c"] {
@@ -231,7 +202,7 @@ struct ScopedMountTests {
             let main = try Client("a", at: 0, cluster)
             var pull = try Client("a/pr", at: 1, cluster)
             try await main.run("echo TOKEN > t", secretUse: SecretUse(inputs: .secret))
-            #expect(try await pull.files().isEmpty)
+            #expect(try await Client("a/other", at: 1, cluster).files().isEmpty)
             pull.build.secretSharingScopes = [main.build.scope]
             let reader = SecretUse()
             #expect(try PeerMessage.identity(PeerMessage.identity(pull.build)) == pull.build)
@@ -280,30 +251,13 @@ struct ScopedMountTests {
                 ContainerRequest(mounts: Mounts.step("").mounts.map { .init($0, tree: .none) }),
                 trees: [try main.root, nil], context: OperationContext(build: main.build))
             try await container.release()
-            #expect(main.node.mounts.all.map(\.state.scope) == [main.build.scope])
+            #expect(main.node.mounts.table.branches.map(\.mount.scope) == [main.build.scope])
             #expect(try await Client("a/pr", at: 0, cluster).files().isEmpty)
         }
     }
 
-    @Test func `the scope and the secret flag survive a restart, and a mount without the flag is secret`() async throws
-    {
-        try await Mounts.with(1) { cluster in
-            let main = try Client("a", at: 0, cluster)
-            try await main.run("echo main > m")
-            let mounts = main.node.mounts
-            let directory = try #require(mounts.all.first).directory
-            let (note, found) = (directory.note, TrackedMount(found: directory, layers: mounts.layers).state)
-            #expect(found.scope == main.build.scope && !found.mark.isSecret)
-            let start: [UInt8] = note.dropLast(2)
-            for changed: [UInt8] in [start + [1, 0], start + [0], start, []] {
-                directory.write(note: changed)
-                #expect(TrackedMount(found: directory, layers: mounts.layers).state.mark.isSecret)
-            }
-        }
-    }
-
     @Test func `a warm replica belongs to the scope of its mount`() async throws {
-        try await Mounts.with(2, change: { $0.mounts.warmReplicaDelay = .zero }) { cluster in
+        try await Mounts.with(2, change: { $0.mounts.replicaDelay = .zero }) { cluster in
             let main = try Client("a", at: 0, cluster)
             try await main.run("echo main > m")
             try await TestCluster.wait("the other node has a replica") {

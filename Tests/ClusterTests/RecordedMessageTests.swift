@@ -15,10 +15,12 @@ struct RecordedMessageTests {
     private static let directory = URL(filePath: #filePath).deletingLastPathComponent().path + "/../Formats"
     /// The releases whose nodes can be in a cluster with this version; see docs/reference/support.md.
     private static let versions = ["0.2.0"]
+    /// The message of a service that this version neither offers nor calls.
+    private static let retired = "MountMessage"
 
     @Test(arguments: versions)
     func `every protobuf field of a release keeps its number, type and name`(version: String) throws {
-        for (name, bytes, text) in try samples("\(version)-peer-protobuf.tsv") {
+        for (name, bytes, text) in try samples("\(version)-peer-protobuf.tsv") where !name.hasPrefix(Self.retired) {
             // A lookup by the mangled name needs no list of the generated types.
             let swiftName = "Peerbuild_Peer_V1_\(name)"
             guard let type = _typeByName("7Cluster\(swiftName.count)\(swiftName)V") as? any Message.Type else {

@@ -24,9 +24,9 @@ extension EndToEnd {
                     [try TestNode.binary(), "build", "--addr", "\(a.address),\(b.address)", "--progress", "plain"]
                         + ["--build-context", cluster.base.argument, "--secret", "id=wait,src=" + secret]
                         + ["-o", workspace.path + "/out", context])
-                // The mount is replicated first, and has up to five keys.
+                // The mount is replicated first.
                 try await eventually("a replica of its result", state: { build.errors + a.log }) {
-                    try await b.status().members.first { $0.name == "b" }?.cacheKeys ?? 0 > 5
+                    try await b.status().members.first { $0.name == "b" }?.cacheKeys ?? 0 > 0
                 }
                 try workspace.write("", to: "wait")
                 try await a.crash()
@@ -63,10 +63,10 @@ extension EndToEnd {
                 try await b.crash()
                 try await a.waitForMember("b", "dead")
                 let result = try await a.mustBuild(context, base: cluster.base, ["-o", workspace.path + "/out"])
-                #expect(result.errors.contains("running both steps again"))
+                #expect(result.errors.contains("running it again first"))
                 #expect(try workspace.text(of: workspace.path + "/out/seen") == "package\n")
                 let broken = try await a.build(context, base: cluster.base, ["--target", "broken"])
-                #expect(broken.status == 1 && !broken.errors.contains("running both steps again"))
+                #expect(broken.status == 1 && !broken.errors.contains("running it again first"))
             }
         }
 

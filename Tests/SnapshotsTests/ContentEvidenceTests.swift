@@ -23,32 +23,14 @@ internal import Transfer
         if case .file(_, let content) = manifest.entry(at: Array(name.utf8))?.kind { content.digest } else { nil }
     }
 
-    @Test func `a status finds a rewrite that follows it at once`() throws {
+    @Test func `a scan finds a rewrite that follows the last one at once`() throws {
         let store = try TestStore()
         let path = store.root + "/mount"
         shell("mkdir \(path)")
-        var old: TreeStatus?
-        for byte in UInt8(1)...20 {
-            try Self.rewrite(path + "/file", with: byte)
-            let new = try TreeStatus(of: path, after: old, bytesMax: 100, entriesMax: 100) { false }
-            if let old {
-                #expect(new.changes(since: old, pathsMax: 100)?.paths.map(display).sorted() == ["/", "/file"])
-            }
-            old = new
-        }
-    }
-
-    @Test(arguments: [false, true])
-    func `a scan finds a rewrite that follows the last one at once`(hasWriters: Bool) throws {
-        let store = try TestStore()
-        let path = store.root + "/mount"
-        shell("mkdir \(path); cd \(store.root); mkdir $(seq 20)")
         var known = FileDigests()
         for byte in UInt8(1)...20 {
             try Self.rewrite(path + "/file", with: byte)
-            let scan = try DirectoryScan(of: path, known: known, spool: hasWriters ? "\(store.root)/\(byte)" : nil) {
-                false
-            }
+            let scan = try DirectoryScan(of: path, known: known) { false }
             #expect(Self.digest(of: "file", in: scan.manifest) == Digest.of([byte]))
             known = scan.digests
         }

@@ -101,10 +101,8 @@ internal import Transfer
         let mount = store.root + "/mount"
         shell("mkdir \(mount); echo right > \(mount)/f")
         let scan = try DirectoryScan(of: mount, known: FileDigests()) { false }
-        var replica = MountReplica()
-        _ = replica.record(scan.manifest, at: .initial, always: true)
         shell("echo wrong > \(mount)/f")
-        #expect(throws: SnapshotError.self) { try store.snapshots.store(replica, from: [scan]) { false } }
+        #expect(throws: SnapshotError.self) { try store.snapshots.store(scan, SourceHistory()) { false } }
         #expect(store.storedFiles == 0)
     }
 }

@@ -139,14 +139,31 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         #expect(try store.scanned(chain).map(\.modified) == [FileTime(seconds: 7)])
     }
 
+    @Test func `restoring a snapshot makes any directory equal to it`() throws {
+        let store = try TestStore()
+        let (source, target) = (store.root + "/source", store.root + "/target")
+        shell(
+            """
+            mkdir \(source) \(target) \(store.root)/staging
+            cd \(source); mkdir -p d/e was-file; echo same > same; echo new > changed; echo 1 > was-dir; ln same link
+            ln -s same symlink; mkfifo fifo; chmod 700 d; chown 7:8 changed
+            cd \(target); mkdir -p was-dir/x gone; echo same > same; echo old > changed; ln changed link; echo > was-file
+            ln -s other symlink; python3 -c "import socket; socket.socket(socket.AF_UNIX).bind('gone/socket')"
+            """)
+        let scan = try DirectoryScan(of: source, known: FileDigests()) { false }
+        let layer = try store.snapshots.store(scan, SourceHistory()) { false }
+        _ = try store.snapshots.restore(target, from: layer.id, known: FileDigests(), staging: store.root + "/staging")
+        { false }
+        let restored = try DirectoryScan(of: target, known: FileDigests()) { false }
+        #expect(restored.manifest.entries == scan.manifest.entries)
+    }
+
     @Test func `the snapshot of a cache mount is not the layer of a build`() throws {
         let store = try TestStore()
         let mount = store.root + "/mount"
         shell("mkdir -m 755 '\(mount)'; touch -d @0 '\(mount)'")
         let scan = try DirectoryScan(of: mount, known: FileDigests()) { false }
-        var replica = MountReplica()
-        _ = replica.record(scan.manifest, at: .initial, always: true)
-        let layer = try store.snapshots.store(replica, from: [scan]) { false }.id
+        let layer = try store.snapshots.store(scan, SourceHistory()) { false }.id
         let manifest = try store.snapshots.manifest(of: layer)
         #expect(manifest.entries.first == SnapshotStore.defaultRoot)
         let view = try store.snapshots.view(of: LayerChain([manifest.layerDescriptor]))

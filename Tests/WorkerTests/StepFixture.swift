@@ -48,7 +48,8 @@ final class StepFixture: Sendable {
         configuration.devices = CDISettings(directories: [root + "/cdi"])
         configuration.limits = limits
         configuration.account = { $0.path == "guest-1" ? Account(untrusted: ["guest-1"]) : .root }
-        executor = try ContainerExecutor(configuration: configuration, snapshots: snapshots)
+        executor = try ContainerExecutor(
+            configuration: configuration, snapshots: snapshots, cacheMounts: PlainCacheMounts(root: root))
     }
 
     func close() {
@@ -105,16 +106,15 @@ final class StepFixture: Sendable {
     func run(
         _ script: String, inputs: [LayerChain] = [], entitlements: Set<Entitlement> = [],
         session: (any StepSession)? = nil,
-        resources: Pb_LinuxResources? = nil, buildWithoutCache: String? = nil, scope: CacheScope = .root,
+        resources: Pb_LinuxResources? = nil, scope: CacheScope = .root,
         _ change: (inout Pb_ExecOp) -> Void = { _ in }
     ) async throws -> Run {
         let output = OutputCollector()
         var context = OperationContext(
             session: session,
-            build: BuildIdentity(id: BuildID(buildWithoutCache ?? "build"), entitlements: entitlements),
+            build: BuildIdentity(id: "build", entitlements: entitlements),
             log: { stream, bytes in output.add(stream, bytes) })
         context.build?.scope = scope
-        context.ignoresCache = buildWithoutCache != nil
         let results = try await executor.execute(
             Self.step(script, change), platform: nil, resources: resources, inputs: [base] + inputs,
             context: context)
@@ -175,4 +175,17 @@ func made<Message>(_ message: Message, _ change: (inout Message) -> Void) -> Mes
     var message = message
     change(&message)
     return message
+}
+
+/// One directory for each cache mount; `CacheMountsTests` cover locks, resets and branches on real nodes.
+private struct PlainCacheMounts: CacheMountProvider {
+    let root: String
+
+    func acquire(_ uses: [CacheMountUse], sources: StepSources, context: OperationContext) throws -> CacheMountLease {
+        var lease = CacheMountLease()
+        lease.paths = uses.map { "\(root)/cache-\($0.rootKey.hex)" }
+        for (use, path) in zip(uses, lease.paths) where mkdir(path, 0o755) == 0 { try use.fill(path) }
+        lease.discard = { try? FileManager.default.removeItem(atPath: $0) }
+        return lease
+    }
 }

@@ -145,7 +145,8 @@ internal import Testing
         }
     }
 
-    @Test func `a cache mount's old files do not count towards the disk limit, and only the excess is evicted`()
+    @Test
+    func `a cache mount's old files do not count towards the disk limit, and an overfilled one is discarded whole`()
         async throws
     {
         try await StepFixture.with { fixture in
@@ -156,7 +157,7 @@ internal import Testing
             #expect(try await Self.violation(modest, fixture, mounts: mounts) == nil)
             let runaway = "echo >/c/small; head -c 20000000 /dev/zero >/c/large; sleep 1000"
             #expect(try await Self.violation(runaway, fixture, mounts: mounts) == .disk(Self.diskLimit))
-            #expect(try await fixture.run("ls /c") { $0.mounts += mounts }.output == "old\nsmall\n")
+            #expect(try await fixture.run("ls /c") { $0.mounts += mounts }.output == "")
         }
     }
 

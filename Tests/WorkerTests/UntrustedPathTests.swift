@@ -122,24 +122,6 @@ internal import Transfer
         }
     }
 
-    @Test(.timeLimit(.minutes(1))) func `the attributes of a cache mount do not replace its state file`() async throws {
-        try await StepFixture.with { fixture in
-            let root = fixture.root + "/marker"
-            let earlier = try CacheMounts(root: root, hasStateFiles: false).directory(at: root + "/key-0")
-            try earlier.update { _, _ in }
-            earlier.write(note: [1])
-            earlier.metadata.setScope(path: "own")
-            _ = try CacheMounts(root: root, hasStateFiles: true)
-            // What a step can do on a rootless node.
-            earlier.write(note: [2])
-            earlier.metadata.setScope(path: "other")
-            let found = try CacheMounts(root: root, hasStateFiles: true).existingDirectories().map(\.directory)
-            #expect(found.map(\.note) == [[1]] && found.map(\.metadata.scopePath) == ["own"])
-            try found.first?.remove()
-            #expect(DirectoryListing.names(root) == [])
-        }
-    }
-
     @Test func `the network of a scope's step with a cache mount is not reused`() throws {
         var request = ContainerExecutor.Request(
             op: StepFixture.step("true"), root: StepFixture.mount("/"), mounts: [StepFixture.mount("/c", .cache)],

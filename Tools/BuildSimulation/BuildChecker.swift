@@ -12,6 +12,7 @@ internal import Solver
 /// - `once`: a key runs again in a scope only if its run was cancelled, its result was evicted or became unusable, or a
 ///   fault hit a node that ran or arbitrated it.
 /// - `mixed`, `scope` and `replaced`: see `ResultChecker`.
+/// - `exact`, `contained`, `latest`, `locked` and `twice`: see `MountChecker`.
 /// - `drained`: a node whose drain ends before its timeout has no result that no other node has.
 /// - `collected`: GC evicts no layer that a local step reads, a peer pulls, or a local build still needs.
 /// - `idle`: no slot is free for a second while a step has been queued for as long as its inputs would take to reach that
@@ -46,6 +47,11 @@ final class BuildChecker {
         guard cluster.outcome.violations.count < Self.violationsMax else { return }
         // The other invariants assume that steps need nothing but a slot.
         guard cluster.settings.mixed == nil || text().hasPrefix("ends") else { return }
+        // Steps stay with their cache mounts, and writers run again for them.
+        guard cluster.settings.cacheMounts == nil || !["idle", "starved", "once"].contains(where: text().hasPrefix)
+        else {
+            return
+        }
         cluster.outcome.violations.append("\(text()), after \((cluster.now - .zero).nanoseconds / 1_000_000) ms")
     }
 

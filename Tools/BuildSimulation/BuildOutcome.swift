@@ -8,6 +8,9 @@ package struct BuildOutcome: Hashable, Sendable {
     package var executions = 0
     /// The executions whose key had started before.
     package var repeats = 0
+    /// The starts of steps with cache mounts, and those of them that had started before in the same build.
+    package var mountSteps = 0
+    package var repeatedMountSteps = 0
     /// The number of steps that were requeued.
     package var moves = 0
     /// The bytes of layers transferred between nodes.
@@ -48,6 +51,7 @@ package struct BuildOutcome: Hashable, Sendable {
     package mutating func add(_ other: BuildOutcome) {
         let counts = [
             \Self.images, \.drains, \.smallBuilds, \.executions, \.repeats, \.moves, \.layersCollected, \.oomKills,
+            \.mountSteps, \.repeatedMountSteps,
         ]
         for count in counts { self[keyPath: count] += other[keyPath: count] }
         for time in [\Self.waitSeconds, \.buildSeconds, \.smallSeconds, \.seconds, \.boundSeconds, \.usefulSeconds] {

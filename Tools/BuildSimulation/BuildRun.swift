@@ -11,6 +11,29 @@ package struct BuildRun: Sendable {
         case noScopes
         /// Invalidations stay on the nodes that made them, which violates `replaced`.
         case noReplication
+        /// A directory keeps its own files when it gets a snapshot, which violates `exact`.
+        case mergesBranches
+        /// Steps name no earlier writes, which violates `contained`.
+        case noRequiredWrites
+        /// No node learns of the others' branches, which violates `latest`.
+        case noMountSearch
+        /// All mounts are `shared`, which violates `locked`.
+        case noLocks
+        /// Directories are never saved and steps never move, which violates `twice`.
+        case noSnapshots
+    }
+
+    /// Gives each step of the workload a cache mount, which all builds share; see `MountChecker`.
+    package struct CacheMounts: Sendable {
+        package enum Sharing: Sendable, CaseIterable { case shared, locked, `private` }
+
+        var sharing: Sharing
+        var hasBucket: Bool
+
+        package init(_ sharing: Sharing, hasBucket: Bool = false) {
+            self.sharing = sharing
+            self.hasBucket = hasBucket
+        }
     }
 
     /// Two equal branches on a base, and a short step that reads both.
@@ -42,6 +65,7 @@ package struct BuildRun: Sendable {
     package var speedPercents: [Int] = []
     /// If set, it replaces the random stages of each build.
     package var branches: Branches?
+    package var cacheMounts: CacheMounts?
     /// If set, it replaces the builds, and the nodes' slots.
     var mixed: MixedWorkload?
 
@@ -76,7 +100,8 @@ package struct BuildRun: Sendable {
     ///
     /// - Throws: an error if the workload generates an invalid graph.
     package func run(_ script: BuildScript) throws -> BuildOutcome {
-        let workload = try BuildWorkload(seed: seed, requests: script.requests, branches: branches, mixed: mixed)
+        let workload = try BuildWorkload(
+            seed: seed, requests: script.requests, branches: branches, mixed: mixed, sharing: cacheMounts?.sharing)
         let bound = max(workload.chainSeconds, seconds(for: workload.workSeconds, script))
         let tasks = DeterministicExecutor(seed: seed)
         var outcome = tasks.intercept {

@@ -63,10 +63,15 @@ struct BuildWorkload {
     private(set) var chainSeconds = 0.0
     private let seed: UInt64
     private let branches: BuildRun.Branches?
+    private let sharing: BuildRun.CacheMounts.Sharing?
     private var definition = Pb_Definition()
 
     /// Generates the builds of these requests; each graph is independent of which others are included.
-    init(seed: UInt64, requests: [BuildScript.Request], branches: BuildRun.Branches?, mixed: MixedWorkload?) throws {
+    init(
+        seed: UInt64, requests: [BuildScript.Request], branches: BuildRun.Branches?, mixed: MixedWorkload?,
+        sharing: BuildRun.CacheMounts.Sharing?
+    ) throws {
+        self.sharing = sharing
         self.branches = branches
         self.seed = seed
         for request in requests {
@@ -215,6 +220,13 @@ struct BuildWorkload {
             (mount.dest, mount.input) = (index == 0 ? "/" : "/stage\(index)", Int64(index))
             (mount.output, mount.readonly) = index == 0 ? (0, false) : (-1, true)
             return mount
+        }
+        if let sharing {
+            var mount = Pb_Mount()
+            (mount.dest, mount.input, mount.output, mount.mountType) = ("/cache", -1, -1, .cache)
+            mount.cacheOpt.id = "cache"
+            mount.cacheOpt.sharing = sharing == .shared ? .shared : sharing == .locked ? .locked : .private
+            operation.exec.mounts.append(mount)
         }
         return try add(operation, cost)
     }

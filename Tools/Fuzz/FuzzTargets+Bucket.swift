@@ -28,10 +28,16 @@ extension FuzzTargets {
             .codec(
                 "bucket pack table", corpus: [[1, 7, 1, 0, 0, 50, 1] + zeros(32) + [6]],
                 decode: PackTable.init(decoding:), encode: \.encoded),
-            .crashOnly("bucket mount", corpus: [[1, 97] + zeros(18)]) { bytes in
+            .crashOnly("bucket mount", corpus: [[64] + Array(repeating: 97, count: 64) + zeros(18), [1] + zeros(110)]) {
+                bytes in
                 item.value = bytes
-                _ = try StoredMount(item)
+                _ = try BranchOffer(item)
             },
+            .crashOnly("branch record", corpus: [zeros(34) + [3] + zeros(106)]) { _ = try BranchRecord(decoding: $0) },
+            .crashOnly("branch message", corpus: [[1] + zeros(36) + [1] + zeros(32)]) {
+                _ = try BranchMessage(decoding: $0, from: PeerID(rawValue: 1))
+            },
+            .crashOnly("mount holder", corpus: [zeros(66)]) { _ = try MountHolder(decoding: $0) },
             .reencoder("mount reset", corpus: [zeros(9) + [1, 97]]) { try MountReset(decoding: $0).encoded },
             .crashOnly("bucket key", corpus: [Array(key.utf8)]) {
                 _ = try BucketKey(String(decoding: $0, as: UTF8.self), place: "")

@@ -364,7 +364,7 @@ extension SQLiteConnection.Value {
     }
 
     /// An empty lineage is stored as NULL.
-    init(_ lineage: Lineage) { self = lineage.runs.isEmpty ? .null : .blob(lineage.encoded) }
+    init(_ lineage: Lineage) { self = lineage.isEmpty ? .null : .blob(lineage.encoded) }
 
     /// Nil if the value is corrupt.
     var lineage: Lineage? {

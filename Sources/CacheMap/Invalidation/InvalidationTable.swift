@@ -11,7 +11,7 @@ package struct Invalidation: Hashable, Sendable {
     package var holder: PeerID?
     /// The scope whose share of the table the entry uses.
     package var scope: CacheScope
-    /// Whether its cause is a cache mount of this cluster, so that it does not apply to others on the same bucket.
+    /// Whether it stays out of the bucket, because it does not apply to other clusters.
     package var isClusterLocal: Bool
 
     package init(
@@ -121,7 +121,7 @@ package struct InvalidationTable: ReplicatedTable {
         guard !entries.isEmpty else { return true }
         let (readable, horizon) = (scope.readable, horizons(in: scope).map(\.generation).max() ?? 0)
         return lineage.runs.allSatisfy { run in
-            // Markers and file operations have no time, and another run would give the same.
+            // File operations have no time, and another run would give the same.
             let isAfterHorizon =
                 run.id == Lineage.Run.deterministic || run.generation >= horizon
                 || run.id > horizon && run.id - horizon >= Self.horizonMargin

@@ -18,6 +18,8 @@ package struct Lineage: Hashable, Sendable {
         package var generation: Int64
         /// Distinguishes the runs of one key: the end of the run in Unix nanoseconds, which remote caches preserve.
         package var id: Int64
+        /// Its writes to cache mounts; empty for a run that a remote cache mentions.
+        package var mountWrites: [MountWrite] = []
 
         package init(key: CacheKey, generation: Int64 = 0, id: Int64) {
             self.key = key
@@ -26,24 +28,57 @@ package struct Lineage: Hashable, Sendable {
         }
     }
 
+    /// Who made a result, in the terms of `ResultRevocation`; all values are hashes, except the Unix second.
+    enum Origin: Hashable, Sendable {
+        case step(build: UInt64, identity: UInt64, second: UInt64)
+        /// Stands for steps of any build at any time.
+        case anyStep
+        case scope(UInt64)
+    }
+
     /// One run per key, in ascending order of keys.
     package private(set) var runs: [Run] = []
+    /// The secrets and private sources that the result derives from in ways that its cache key does not cover.
+    ///
+    /// The sources of its graph are not among them: a client must read those to derive the key.
+    package private(set) var accessMark = AccessMark()
+    /// For each origin, the generation of the newest revocation that preceded its first step.
+    private(set) var originGenerations: [Origin: Int64] = [:]
+    /// The entries by which version 0.2.0 noted writes to cache mounts, with their generations; only it can read them.
+    var formerMountEntries: [CacheKey: Int64] = [:]
 
     /// The lineage of a result that no step made, such as an image.
     package init() {}
 
     /// Keeps the oldest generation among several runs of one key, so that an invalidation of any of them applies.
-    package init(_ runs: [Run]) {
-        for run in runs.sorted(by: { ($0.key, $0.generation, $0.id) < ($1.key, $1.generation, $1.id) })
-        where run.key != self.runs.last?.key {
-            self.runs.append(run)
+    package init(_ runs: [Run]) { replaceRuns(with: runs) }
+
+    /// All runs and facts of the given lineages.
+    package init(merging parts: [Lineage]) {
+        let parts = parts.filter { !$0.isEmpty }
+        self = parts.first ?? Lineage()
+        guard parts.count > 1 else { return }
+        replaceRuns(with: parts.flatMap(\.runs))
+        for part in parts.dropFirst() {
+            add(part.accessMark)
+            originGenerations.merge(part.originGenerations, uniquingKeysWith: min)
+            formerMountEntries.merge(part.formerMountEntries, uniquingKeysWith: min)
         }
     }
 
-    /// All runs of the given lineages.
-    package init(merging parts: [Lineage]) {
-        let parts = parts.filter { !$0.runs.isEmpty }
-        self = parts.count == 1 ? parts[0] : Lineage(parts.flatMap(\.runs))
+    package var isEmpty: Bool {
+        runs.isEmpty && accessMark == AccessMark() && originGenerations.isEmpty && formerMountEntries.isEmpty
+    }
+
+    /// Replaces the runs as `init(_:)` does, and keeps the other facts.
+    package mutating func replaceRuns(with new: [Run]) {
+        runs = []
+        // A remote cache mentions a run without its writes.
+        for run in new.sorted(by: {
+            ($0.key, $0.generation, $0.id, $1.mountWrites.count) < ($1.key, $1.generation, $1.id, $0.mountWrites.count)
+        }) where run.key != runs.last?.key {
+            runs.append(run)
+        }
     }
 
     /// The run of a key; nil if the result does not derive from that step.
@@ -67,111 +102,25 @@ package struct Lineage: Hashable, Sendable {
         return runs.allSatisfy { run in other[run.key].map { $0.id == run.id } ?? true }
     }
 
-    /// The stored and wire form: key, generation and id of each run, in 48 bytes.
-    package var encoded: [UInt8] {
-        var writer = ByteWriter(capacity: 48 * runs.count)
-        for run in runs {
-            writer.append(contentsOf: run.key.digest.bytes)
-            writer.append(UInt64(bitPattern: run.generation))
-            writer.append(UInt64(bitPattern: run.id))
-        }
-        return writer.bytes
+    /// Whether the result was made with a secret or an SSH agent, or derives from one that was.
+    package var isSecret: Bool { accessMark.isSecret }
+
+    package mutating func markSecret() { add(.secret) }
+
+    package mutating func add(_ access: AccessMark) { if !accessMark.covers(access) { accessMark.formUnion(access) } }
+
+    /// Adds an origin; if it is already there, the older generation stays.
+    mutating func add(_ origin: Origin, generation: Int64) {
+        originGenerations[origin] = min(generation, originGenerations[origin] ?? generation)
     }
 
-    /// Reads `encoded`.
-    ///
-    /// - Throws: `CodecError` if the last run is truncated.
-    package init(decoding bytes: [UInt8]) throws(CodecError) {
-        var (reader, runs) = (ByteReader(bytes), [Run]())
-        while reader.remaining > 0, let digest = Digest(bytes: try reader.read(count: Digest.byteCount)) {
-            let generation = Int64(bitPattern: try reader.read(UInt64.self))
-            let id = Int64(bitPattern: try reader.read(UInt64.self))
-            runs.append(Run(key: CacheKey(digest), generation: generation, id: id))
-        }
-        self.init(runs)
-    }
-}
+    /// Whether version 0.2.0 ran one of the steps with a cache mount, so that the run does not name its writes.
+    package var hasUnnamedMountWrites: Bool { !formerMountEntries.isEmpty }
 
-/// Markers: facts about a result that everything derived from it inherits.
-///
-/// A marker is a run of a key that no step has, so every version of PeerBuild stores and merges it.
-extension Lineage {
-    private static let secretMarker = marker("secret")
-
-    /// Returns the key of the marker for a fact.
+    /// Returns a key that no step has, for a claim or an invalidation.
     package static func marker(_ kind: String, _ value: String = "") -> CacheKey {
         var hasher = DigestHasher()
         hasher.update(Array("marker \(kind) \(value)".utf8))
         return CacheKey(hasher.finish())
     }
-
-    /// Adds a marker; if it is already there, the older generation stays.
-    package mutating func mark(_ marker: CacheKey, generation: Int64 = 0) {
-        let oldest = min(generation, self[marker]?.generation ?? generation)
-        self[marker] = Run(key: marker, generation: oldest, id: Run.deterministic)
-    }
-
-    /// Whether the result was made with a secret or an SSH agent, or derives from one that was.
-    package var isSecret: Bool { self[Self.secretMarker] != nil || !markers(Self.unmarkedMountTag).isEmpty }
-
-    package mutating func markSecret() { mark(Self.secretMarker) }
-
-    /// The secrets and private sources that the result derives from in ways that its cache key does not cover.
-    ///
-    /// The sources of its graph are not among them: a client must read those to derive the key.
-    package var accessMark: AccessMark {
-        let sources = markers(Self.sourceTag).map { SourceID(high: $0.key.word(1), low: $0.key.word(2)) }
-        return AccessMark(isSecret: isSecret, sources: Set(sources))
-    }
-
-    package mutating func add(_ access: AccessMark) {
-        if access.isSecret { markSecret() }
-        for source in access.sources { mark(CacheKey(words: [Self.sourceTag, source.high, source.low])) }
-    }
-
-    /// Returns the markers whose keys start with a word.
-    private func markers(_ tag: UInt64) -> ArraySlice<Run> {
-        runs[position(of: CacheKey(words: [tag]))...].prefix { $0.key.word(0) == tag }
-    }
-
-    /// The first word of the markers of private sources.
-    private static let sourceTag = marker("private source").word(0)
-    /// The first word of the markers of cache mounts.
-    private static let cacheMountTag = marker("cache mount with access marks").word(0)
-    /// The same for the records of nodes that did not track private sources, whose mounts may have contained any.
-    private static let unmarkedMountTag = marker("cache mount").word(0)
-
-    /// Returns the key of the marker of the steps that write to a cache mount in a scope.
-    ///
-    /// Its invalidation makes these steps and their dependants run again, when the mount has lost their writes.
-    package static func marker(ofCacheMount id: String, in scope: CacheScope) -> CacheKey {
-        let hash = marker("cache mount", "\(scope.path)\0\(id)")
-        return CacheKey(words: [cacheMountTag, hash.word(1), hash.word(2), hash.word(3)])
-    }
-
-    /// Returns the key of the marker of one run that wrote to a cache mount on a node, and ended at a Unix nanosecond.
-    ///
-    /// `mount` is the marker of the mount. The key keeps the node and the time, so that a dependant can tell that the
-    /// writes may be lost.
-    package static func marker(ofWriteTo mount: CacheKey, on node: PeerID, endedAt time: Int64) -> CacheKey {
-        CacheKey(words: [cacheMountTag, mount.word(1), node.rawValue, UInt64(clamping: time) / 1_000_000 + 1])
-    }
-
-    /// Returns the steps that wrote to the cache mount with a marker: the marker of each, and the node that ran it.
-    package func writers(to mount: CacheKey) -> [(marker: Run, node: PeerID)] {
-        cacheMountMarkers.filter { $0.key != mount && $0.key.word(1) == mount.word(1) }
-            .map { ($0, PeerID(rawValue: $0.key.word(2))) }
-    }
-
-    /// For each step that wrote to a cache mount: the mount's marker, the node, and the end of the run by its clock.
-    package var cacheMountWrites: [(mount: CacheKey, node: PeerID, time: Int64)] {
-        // A mount's own marker ends with a hash, and so do those of writers in records without times.
-        func hasTime(_ marker: Run) -> Bool { marker.key.word(3) < 1 << 43 }
-        return cacheMountMarkers.filter { !hasTime($0) }.flatMap { mount in
-            writers(to: mount.key).map { (mount.key, $1, hasTime($0) ? Int64($0.key.word(3)) * 1_000_000 : 1) }
-        }
-    }
-
-    /// The markers of the cache mounts that the result's steps wrote to, and of those steps.
-    package var cacheMountMarkers: [Run] { Array(markers(Self.cacheMountTag)) }
 }

@@ -18,6 +18,8 @@ package struct BuildIdentity: Hashable, Sendable {
     package var secretSharingScopes: Set<CacheScope> = []
     /// The limit that its scope sets for each step and gateway container; nil for none.
     package var stepTimeout: Duration?
+    /// A hash of its name and repository, by which its steps find the branches of cache mounts that are warm for them.
+    package var project: UInt64 = 0
 
     package init(id: BuildID, priority: BuildPriority = .normal, entitlements: Set<Entitlement> = []) {
         self.id = id

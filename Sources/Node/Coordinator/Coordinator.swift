@@ -1,4 +1,5 @@
 package import Authorization
+package import CacheMounts
 package import Cluster
 package import ClusterCache
 internal import ClusterModel
@@ -68,11 +69,13 @@ extension SolverShell {
     /// Creates the shell of a node's builds, which reads their sources from clients, registries and the web.
     package init(
         dispatcher: Dispatcher, metadata: SourceMetadata, contexts: LocalSources, contents: ContentDigests,
-        records: RecordIndex, disk: GarbageCollector, leases: LeaseRenewal, users: ResultUsers, policies: ScopePolicies
+        records: RecordIndex, disk: GarbageCollector, leases: LeaseRenewal, users: ResultUsers, policies: ScopePolicies,
+        mounts: ClusterMounts
     ) {
         let sources = SourceIdentification(
             metadata: metadata, local: contexts, contents: contents, dialer: dispatcher.dialer, records: records,
             disk: disk)
-        self.init(dispatcher: dispatcher, sources: sources, leases: leases, users: users, policies: policies)
+        self.init(
+            dispatcher: dispatcher, sources: sources, leases: leases, users: users, policies: policies, mounts: mounts)
     }
 }

@@ -26,6 +26,7 @@ internal import Processes
 internal import Registry
 package import SavedImages
 internal import Snapshots
+internal import Sodium
 internal import Tasks
 internal import Wire
 internal import Worker
@@ -160,14 +161,11 @@ package final class Node: Sendable {
             in: stepSettings, clock: cluster.clock)
         var mountSettings = settings.mounts
         mountSettings.scopes = scopes
-        let mountStore = try CacheMountStore(root: stores.root)
         let mounts = try ClusterMounts(
-            mountStore, mountSettings, fetcher: fetcher, disk: disk, isIdle: { slots.current.running == 0 },
-            isDraining: { cluster.isDraining },
-            claims: claimClient, digests: digests, invalidations: invalidations, maps: peers.maps, jobs: jobs,
-            logger: logger)
-        let steps = try ContainerExecutor(
-            configuration: stepSettings, snapshots: snapshots, cacheMounts: (mountStore, mounts))
+            MountDirectories(root: stores.root, mountSettings, fetcher: fetcher, disk: disk), mountSettings,
+            claims: claimClient, invalidations: invalidations, maps: peers.maps, isDraining: { cluster.isDraining },
+            seed: RandomBytes.seed(), jobs: jobs, logger: logger)
+        let steps = try ContainerExecutor(configuration: stepSettings, snapshots: snapshots, cacheMounts: mounts)
         let repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", limits: registry.limits(for:),
             memory: steps.limitGit(in:), blobPath: { stores.blobs.path(of: $0) },
@@ -198,7 +196,7 @@ package final class Node: Sendable {
             repositories: repositories)
         let solver = SolverShell(
             dispatcher: dispatcher, metadata: metadata, contexts: contexts, contents: contents, records: records,
-            disk: disk, leases: leases, users: resultUsers, policies: scopes)
+            disk: disk, leases: leases, users: resultUsers, policies: scopes, mounts: mounts)
         let coordinator = Coordinator(
             .init(
                 platforms: settings.worker.platforms, hasClusterKey: hasClusterKey,
@@ -231,7 +229,7 @@ package final class Node: Sendable {
             BucketService(
                 $0,
                 sources: [
-                    BucketRecords(store: stores.records, records: records, dialer: cluster), mounts, savedImages,
+                    BucketRecords(store: stores.records, records: records), mounts, savedImages,
                     scheduler,
                 ],
                 scopes: scopes, stores: stores, integrity: integrity, cluster: cluster,

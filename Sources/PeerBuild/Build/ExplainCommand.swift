@@ -32,6 +32,8 @@ struct ExplainCommand: AsyncParsableCommand {
                 ByteSize.format(Int64(clamping: vertex.bytesPulled)), "\(vertex.attempts)",
                 ScreenText.cut(vertex.name, to: columns), vertex.shortOf.joined(separator: ", "),
                 vertex.candidates.sorted { $0.scoreSeconds < $1.scoreSeconds }.map(candidate).joined(separator: " "),
+                vertex.starts.count > 1 ? vertex.starts.map { "\($0.node) (\($0.cause))" }.joined(separator: ", ") : "",
+                vertex.starts.last?.cacheMounts.joined(separator: "; ") ?? "",
             ]
         }
         let executed = response.vertices.filter { $0.outcome == "executed" }
@@ -57,9 +59,17 @@ struct ExplainCommand: AsyncParsableCommand {
             amplification \(String(format: "%.2f", amplification))
             """
         let attemptsOverflow: TextTable.Overflow = attempts > executed.count ? .below("ATTEMPTS") : .hidden("ATTEMPTS")
+        let header = [
+            "NODE", "OUTCOME", "TIME", "CPU", "MEMORY", "PULLED", "ATTEMPTS", "STEP", "SHORT OF", "CANDIDATES",
+        ]
+        let notes = ["STARTS", "CACHE MOUNTS"].enumerated().filter { index, _ in
+            rows.contains { !$0[header.count + index].isEmpty }
+        }
         let table = TextTable.format(
-            ["NODE", "OUTCOME", "TIME", "CPU", "MEMORY", "PULLED", "ATTEMPTS", "STEP", "SHORT OF", "CANDIDATES"], rows,
-            overflowing: [.below("CANDIDATES"), .below("SHORT OF"), attemptsOverflow, .hidden("PULLED")],
+            header + notes.map(\.element),
+            rows.map { row in row.prefix(header.count) + notes.map { row[header.count + $0.offset] } },
+            overflowing: notes.map { .below($0.element) }
+                + [.below("CANDIDATES"), .below("SHORT OF"), attemptsOverflow, .hidden("PULLED")],
             columns: columns)
         return ["build \(response.ref), coordinator \(response.coordinator)", sums]
             .map { TextTable.paragraph($0, columns: columns) + "\n" }.joined() + table

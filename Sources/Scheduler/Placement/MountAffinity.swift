@@ -3,9 +3,9 @@ package import LLB
 internal import OCI
 internal import Solver
 
-/// Places the concurrent steps of one build on one node if they use the same `shared` cache mount.
+/// Places the concurrent steps of one build on one node if they use the same cache mount, unless it is `private`.
 ///
-/// Such steps may rely on each other's files and file locks. The affinity is only a preference: if the node cannot take
+/// Such steps may rely on each other's files and locks. The affinity is only a preference: if the node cannot take
 /// the step, another one is chosen.
 struct MountAffinity: Sendable {
     /// The unfinished steps with shared mounts, in placement order.
@@ -38,7 +38,7 @@ struct MountAffinity: Sendable {
 }
 
 extension PlacementRequest {
-    /// The nodes that have all those cache mounts of the segment that exist.
+    /// The nodes that have the preferred branches of all those cache mounts of the segment that exist.
     var nodesWithMounts: Set<PeerID> {
         let existing = mountHolders.filter { !$0.isEmpty }
         return existing.reduce(Set(existing.first ?? [])) { $0.intersection($1) }
@@ -65,12 +65,6 @@ extension Placement {
 }
 
 extension Pb_Op {
-    /// The cache mounts of a step; empty for other operations.
-    package var cacheMounts: [Pb_CacheOpt] {
-        guard case .exec(let exec) = op else { return [] }
-        return exec.mounts.filter { $0.mountType == .cache }.map(\.cacheOpt)
-    }
-
-    /// The ids of the step's cache mounts with `sharing=shared`.
-    package var sharedCacheMounts: Set<String> { Set(cacheMounts.filter { $0.sharing == .shared }.map(\.id)) }
+    /// The ids of the step's cache mounts whose directory it shares with other steps, at once or in turns.
+    package var sharedCacheMounts: Set<String> { Set(cacheMounts.filter { $0.sharing != .private }.map(\.id)) }
 }

@@ -25,6 +25,8 @@ package struct PlacementConstraints: Hashable, Sendable {
     package var needsEgressControl = false
     /// Whether the node has to give steps a network and processes of their own.
     package var needsIsolation = false
+    /// Whether the step has cache mounts, which nodes of version 0.2.0 do not share with later ones.
+    package var needsMountBranches = false
     /// The memory that the node has to allow the step; `resolved` lowers it to that of the largest nodes.
     package var memoryBytes: Int64 = 0
     /// Whether the step has only the memory for untrusted steps.
@@ -177,6 +179,7 @@ package struct PlacementConstraints: Hashable, Sendable {
         if needsNetwork, node.capabilities.contains(.noStepNetwork) { unmet.append(.network) }
         if needsEgressControl, !node.capabilities.contains(.egressControl) { unmet.append(.egressControl) }
         if needsIsolation, node.capabilities.contains(.noStepIsolation) { unmet.append(.isolation) }
+        if needsMountBranches, !node.capabilities.contains(.mountBranches) { unmet.append(.mountBranches) }
         if node.slots == 0, !allowsZeroSlots { unmet.append(.slot) }
         return unmet
     }
@@ -192,6 +195,7 @@ private enum Requirement: Hashable {
     case network
     case egressControl
     case isolation
+    case mountBranches
     case slot
 
     var name: String {
@@ -204,6 +208,7 @@ private enum Requirement: Hashable {
         case .network: "a network"
         case .egressControl: "egress control"
         case .isolation: "isolation from the node"
+        case .mountBranches: "the cache mounts of this version"
         case .slot: "a slot"
         }
     }
@@ -223,6 +228,7 @@ private enum Requirement: Hashable {
         case .network: "gives steps no network"
         case .egressControl: "has no recording proxy and no egress lists"
         case .isolation: "shares its network or processes with steps"
+        case .mountBranches: "has version 0.2.0"
         case .slot: "only coordinates (--slots 0)"
         }
     }
@@ -237,6 +243,7 @@ private enum Requirement: Hashable {
         case .network: "see the warnings of `peerbuild status` on those nodes, or build with --network none"
         case .egressControl: "install iproute2 and nftables on the nodes"
         case .isolation: "add a node without --network-mode host and --no-process-sandbox for untrusted builds"
+        case .mountBranches: "upgrade a node that has slots"
         case .slot: "add a node with slots, or let steps wait for one with --placement-timeout"
         }
     }

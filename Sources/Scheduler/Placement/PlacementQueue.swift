@@ -21,9 +21,9 @@ package struct PlacementRequest: Hashable, Sendable {
     package var segment: [String]
     /// The build and priority, by which a node may offer a spare slot.
     package var step: SlotRequest?
-    /// The ids of the step's `shared` cache mounts (`MountAffinity`).
+    /// See `Pb_Op.sharedCacheMounts` and `MountAffinity`.
     package var sharedMounts: Set<String> = []
-    /// For each cache mount of the segment, the nodes that have a replica.
+    /// For each cache mount of the segment, the nodes with the branch that its steps would choose.
     package var mountHolders: [[PeerID]] = []
     /// Whether the segment may wait at a holder of its inputs, because rebalancing can still move it.
     package var prefersHolder = false

@@ -13,6 +13,8 @@ package struct RequeueState: Sendable {
     package private(set) var request: PlacementRequest
     private var excludedNodes: [PeerID]
     private var count = 0
+    /// Whether the step was sent to the node of its cache mounts, which happens only once.
+    package private(set) var isWithMounts = false
 
     /// Starts with a step's first placement.
     ///
@@ -29,7 +31,7 @@ package struct RequeueState: Sendable {
         // The suggested node was not chosen: this coordinator does not see it, or has ruled it out.
         if count > 0, let named = request.assignment.node, named != node { excludedNodes.append(named) }
         let stays =
-            request.constraints.coordinator != nil || count >= Self.movesMax
+            request.constraints.coordinator != nil || isWithMounts || count >= Self.movesMax
             || request.assignment.excluded.count >= Self.failuresMax
         return stays ? nil : excludedNodes
     }
@@ -43,6 +45,13 @@ package struct RequeueState: Sendable {
         count += 1
         request.assignment.node = node
         return count <= Self.movesMax
+    }
+
+    /// Records that only `node` has the writes to cache mounts that the step needs; it is pinned to its next queue.
+    package mutating func followMounts(to node: PeerID) {
+        isWithMounts = true
+        request.assignment.node = node
+        request.sharedMounts = []
     }
 
     /// Rules a node out for all further placements of the step.

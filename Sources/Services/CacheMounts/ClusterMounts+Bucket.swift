@@ -4,110 +4,110 @@ package import ClusterCache
 internal import ClusterModel
 internal import OCI
 internal import Tasks
-internal import Transfer
-internal import Worker
 
-/// Cache mounts in the bucket.
+/// The snapshots of cache mounts in the bucket.
 ///
-/// Each writer uploads whole snapshots. A reader merges those that do not conflict with its directory.
+/// The value of an item is a `BranchOffer`. One that is `uncopyable` has no layer, and hides the snapshots that it
+/// continues: otherwise every short-lived node would download the last one, and outgrow the limit again.
 extension ClusterMounts: BucketSource {
     /// The most snapshots of one mount that the bucket keeps although none replaces another.
-    private static let storedMax = 32
+    private static let storedMax = 64
     /// The seconds for which a replaced snapshot stays, for readers that have not seen its replacement.
     private static let replacedSeconds: Int64 = 300
 
-    var bucket: (any CacheBucket)? { snapshotter.fetcher.bucket }
     package var bucketKind: BucketItem.Kind { .mount }
 
-    /// Returns the bucket's snapshots of all mounts with an id, newest first, including those whose layer is lost.
-    func stored(_ id: String, in scope: CacheScope) -> [StoredMount] {
-        let items = bucket?.items(.init(.mount, Lineage.marker(ofCacheMount: id, in: scope).digest)) ?? []
-        return items.reversed().compactMap { try? StoredMount($0) }
+    /// Returns the complete items of a mount, newest first; none while the bucket is unusable.
+    func stored(_ mount: MountName) -> [(item: BucketItem, offer: BranchOffer)] {
+        guard let bucket = storage.bucket, bucket.isUsable else { return [] }
+        let names = [Lineage.formerName(ofCacheMount: mount.id, in: mount.scope).digest, mount.key]
+        return names.flatMap { bucket.items(.init(.mount, $0)) }.reversed().compactMap { item in
+            guard bucket.isComplete(item), let offer = try? BranchOffer(item), offer.branch.key == mount.key else {
+                return nil
+            }
+            return (item, offer)
+        }
     }
 
-    /// Adopts the latest generation of a mount that any writer of the bucket has started.
-    func adoptStoredGeneration(of key: String, id: String, in scope: CacheScope) {
-        let known = stored(id, in: scope).filter { $0.key == key }.map(\.generation)
-        adopt(known.reduce(resets.table[key]?.generation ?? MountGeneration()) { $0.latest($1) }, of: key)
-    }
-
-    /// Makes a reset known to the build's coordinator, which stores it in the bucket before the build returns.
-    func publishReset(of key: String, to generation: MountGeneration) async {
-        guard bucket != nil else { return }
-        // Without a quorum, the build fails when it publishes its invalidations.
-        try? await resets.publish([MountReset(key: key, generation: generation)])
+    func recordUse(ofStored offer: BranchOffer, _ mount: MountName) {
+        for found in stored(mount) where found.offer == offer { storage.bucket?.use(found.item) }
     }
 
     package func obsolete(among items: [BucketItem]) -> [BucketItem] {
-        let settled = UnixTime.seconds - Self.replacedSeconds
-        var kept: [StoredMount] = []
-        return items.reversed().filter { item in
-            guard let mount = try? StoredMount(item),
-                mount.generation.latest(resets.table[mount.key]?.generation ?? mount.generation).id
-                    == mount.generation.id
-            else { return true }
-            let replacements = kept.filter { $0.replaces(mount) }
-            if item.lastUsed < settled,
-                kept.count >= Self.storedMax || replacements.contains(where: { $0.item.created < settled })
-            {
-                return true
-            }
-            kept.append(mount)
-            return false
+        let settled = clock.unixNanoseconds / 1_000_000_000 - Self.replacedSeconds
+        let all = items.compactMap { item in (try? BranchOffer(item)).map { (item: item, offer: $0) } }
+            .filter { !generation(of: $0.offer.branch.key).supersedes($0.offer.history.generation) }
+        let current = all.filter { item, offer in
+            item.lastUsed >= settled
+                || !all.contains {
+                    $0.item.created < settled && $0.offer.history.time > offer.history.time
+                        && $0.offer.history.replaces(offer.history)
+                }
         }
+        let kept = Set(current.map(\.item).sorted { $0.lastUsed > $1.lastUsed }.prefix(Self.storedMax).map(\.id))
+        return items.filter { !kept.contains($0.id) }
     }
 
     package func addOffers(to round: inout UploadRound) async {
-        // Every node drops the same ones, long after garbage collection has removed their snapshots.
-        if resets.table.entries.count > Self.generationsMax {
-            resets.remove(resets.table.entries.sorted { $1.supersedes($0) }.dropLast(Self.generationsMax))
-        }
-        let groups = Dictionary(grouping: all) { Lineage.marker(ofCacheMount: $0.state.id, in: $0.state.scope) }
-        for (marker, replicas) in groups
-        where round.isDrain || round.neededMounts.contains(marker)
-            || replicas.contains(where: { $0.state.written / 1_000 >= round.since })
-        {
-            await offer(replicas, of: marker, to: &round)
+        for found in table.branches where found.history.head != nil && !settings.isLocal(found.mount.id) {
+            let lastUsed = (clock.unixNanoseconds / 1_000_000_000) - (clock.elapsed - found.lastUsed).components.seconds
+            guard round.isDrain || found.hasUnsavedWrites || lastUsed + 1 >= round.since,
+                !generation(of: found.id.key).supersedes(found.history.generation)
+            else { continue }
+            // The steps of one build follow each other closely, and must not wait for a snapshot.
+            if round.isDrain || clock.elapsed - found.lastUsed >= settings.snapshotDelay { await save(found.id) }
+            guard let branch = table[found.id] else { continue }
+            if branch.hasUnsavedWrites {
+                if branch.failure == nil { round.postponed += 1 } else { round.isPartial = true }
+            }
+            for offer in offers(of: [branch.id.key]) where offer.branch == branch.id {
+                add(offer, of: branch.mount, to: &round)
+            }
         }
     }
 
-    /// Offers all directories of a mount together, because a step's writes may be in any of them.
-    private func offer(_ replicas: [TrackedMount], of marker: CacheKey, to round: inout UploadRound) async {
-        let (now, bucket) = (UnixTime.now(), round.bucket)
-        var (offer, isNew) = (
-            UploadRound.Offer([], cost: .greatestFiniteMagnitude), round.neededMounts.contains(marker)
-        )
-        for mount in replicas {
-            let (key, before) = (mount.directory.key, mount.state)
-            adoptStoredGeneration(of: key, id: before.id, in: before.scope)
-            guard before.generation.id == generation(of: key).id else { continue }
-            let isShared = settings.isShared(before.id)
-            if isShared, before.writers == 0 || before.isRecorded { await save(mount) }
-            var found: (state: TrackedMount.State, snapshot: TrackedMount.Snapshot?)?
-            try? await mount.withExclusiveAccess {
-                found = (mount.state, isShared ? mount.snapshot(pinnedIn: round.pins) : nil)
-            }
-            guard let (state, snapshot) = found, !isShared || state.saved >= before.ended && !state.hasUnfinishedFiles
-            else {
-                if mount.state.failure == nil { round.postponed += 1 } else { round.isPartial = true }
-                return
-            }
-            var merges = state.stored[key] ?? StoredMount.Merges()
-            let known = stored(state.id, in: state.scope).filter { $0.key == key }
-            // As on one builder, a reset leaves the steps cached that wrote before it.
-            for other in known where other.generation.id != state.generation.id || state.vector.covers(other.vector) {
-                merges.add(other.item.writers)
-            }
-            merges.add([dialer.selfID: now])
-            let item = StoredMount.item(
-                .init(.mount, marker.digest), key: key, state, snapshot, writers: merges.writers, at: now)
-            offer.items.append(item)
-            let usable = known.filter { $0.generation.id == state.generation.id && bucket.isComplete($0.item) }
-            if !state.vector.isEmpty, !usable.contains(where: { $0.vector.covers(state.vector) }) { isNew = true }
-            guard offer.base == nil else { continue }
-            let inherited = state.scope.parent?.readable.flatMap { stored(state.id, in: $0) } ?? []
-            offer.base = (usable + inherited).first { $0.item.access.isImplied(by: item.access) }?.snapshot?.layer.id
+    private func add(_ offer: BranchOffer, of mount: MountName, to round: inout UploadRound) {
+        let (known, layer) = (stored(mount), offer.snapshot?.layer.id)
+        guard offer.state != .idle, offer.state != .busy,
+            !known.contains(where: { $0.offer.history.replaces(offer.history) }),
+            layer.map({ round.pins.hold([$0]) }) ?? true
+        else { return }
+        // Every node that has the snapshot writes the same item.
+        var offer = offer
+        offer.branch = BranchID(key: mount.key, number: 0)
+        var item = BucketItem(
+            .init(.mount, mount.key), access: .init(mount.scope, mark: offer.history.mark), value: offer.encoded,
+            at: clock.unixNanoseconds / 1_000_000_000)
+        item.contents = layer.map { [.init(.layer, $0)] } ?? []
+        let inherited = table.branches.filter {
+            $0.mount.id == mount.id && $0.mount.scope != mount.scope && $0.mount.scope.contains(mount.scope)
         }
-        if isNew { round.offers.append(offer) }
+        let bases = (known + inherited.flatMap { stored($0.mount) })
+            .filter { $0.offer.snapshot != nil && $0.item.access.isImplied(by: item.access) }
+        let base = bases.first { offer.history.contains($0.offer.history) } ?? bases.first
+        round.offers.append(
+            UploadRound.Offer([item], cost: .greatestFiniteMagnitude, base: base?.offer.snapshot?.layer.id))
+    }
+}
+
+extension BranchOffer {
+    /// Decodes an item of the kind `mount`; a snapshot of version 0.2.0 becomes the start of a history.
+    package init(_ item: BucketItem) throws {
+        guard item.value.first == UInt8(2 * Digest.byteCount) else {
+            try self.init(decoding: item.value, from: .bucket)
+            return
+        }
+        var reader = ByteReader(item.value)
+        let key = Digest(hex: try reader.readText("key", limit: 2 * Digest.byteCount))
+        let generation = try MountGeneration(from: &reader)
+        guard let key, let layer = item.contents.first?.name, reader.remaining >= 8 else { throw CodecError.truncated }
+        // The size comes last, after a version vector.
+        var rest = ByteReader(layer.bytes + item.value.suffix(8))
+        let history = MountHistory(
+            importedAs: item.version.firstWord, at: UInt64(clamping: item.created) &* 1_000,
+            mark: item.access.level == .shared ? AccessMark() : .secret, generation: generation.stamp)
+        self.init(
+            holder: .bucket, branch: BranchID(key: key, number: 0), history: history,
+            state: .snapshot(try rest.readLayer()))
     }
 }

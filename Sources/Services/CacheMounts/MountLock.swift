@@ -5,14 +5,17 @@ internal import Gossip
 internal import Scheduler
 internal import Tasks
 
-/// A cluster-wide lock of a cache mount, for `sharing=locked` or for commits: claims that never have an outcome.
+/// The cluster-wide lock of a mount in `--single-branch-cache-mount`: claims that never have an outcome.
 ///
 /// The holder has the claim at two of the first three arbiters, so one may be silent. All nodes claim in the same order.
 /// A holder that dies or hangs loses the lock like any claim. Each node has its own directory, so two holders in a
-/// partitioned cluster corrupt nothing: if their writes conflict, the later ones are kept when the partition heals.
+/// partitioned cluster corrupt nothing: the mount branches, and later steps get the branch that was written last.
 struct MountLock: Sendable {
     /// The interval at which the holder checks whether another node has become the arbiter.
     private static let pollInterval = Duration.milliseconds(250)
+    /// The wait for an arbiter that is not needed; a step may wait that long a few times.
+    private static let silenceTimeout = Duration.milliseconds(200)
+    private static let quorum = 2
 
     let claims: ClaimClient
     let key: CacheKey
@@ -24,9 +27,9 @@ struct MountLock: Sendable {
 
     /// Waits for the lock; returns fewer claims than a quorum if too many arbiters are unreachable.
     func acquire() async throws -> [GrantedClaim] {
-        let arbiters = arbiters(MountArbiters.quorum + ClaimSearch.attemptsMax - 1)
-        var (granted, maySkip) = ([GrantedClaim](), arbiters.count > MountArbiters.quorum)
-        for arbiter in arbiters where granted.count < MountArbiters.quorum && !Task.isCancelled {
+        let arbiters = arbiters(Self.quorum + ClaimSearch.attemptsMax - 1)
+        var (granted, maySkip) = ([GrantedClaim](), arbiters.count > Self.quorum)
+        for arbiter in arbiters where granted.count < Self.quorum && !Task.isCancelled {
             let next = maySkip ? await claimUnlessSilent(at: arbiter) : await claim(at: arbiter)
             if let next { granted.append(next) } else { maySkip = false }
         }
@@ -48,7 +51,7 @@ struct MountLock: Sendable {
         return await withTaskGroup(of: GrantedClaim?.self) { group in
             group.addTask { await claim(at: arbiter, isQueued: isQueued) }
             group.addTask {
-                try? await Task.sleep(for: MountClient.silenceTimeout)
+                try? await claims.dialer.clock.sleep(for: Self.silenceTimeout)
                 if isQueued.outcome != nil { await Self.waitUntilCancelled() }
                 return nil
             }
@@ -86,10 +89,10 @@ struct MountLock: Sendable {
         await withDiscardingTaskGroup { group in
             var known = Set(first)
             repeat {
-                for arbiter in arbiters(MountArbiters.quorum) where known.insert(arbiter).inserted {
+                for arbiter in arbiters(Self.quorum) where known.insert(arbiter).inserted {
                     group.addTask { if let next = await claim(at: arbiter) { await keep(next) } }
                 }
-            } while (try? await Task.sleep(for: Self.pollInterval)) != nil
+            } while (try? await claims.dialer.clock.sleep(for: Self.pollInterval)) != nil
         }
     }
 

@@ -61,8 +61,7 @@ extension LiveVertex {
     /// Returns the lineage of the inputs that count by key (`inherited`), and of those that count by content (`reads`).
     ///
     /// Only the vertex's alias, its definition key, depends on the runs of the latter. Their access mark is inherited
-    /// all the same, because the files that were read may contain the secret. So are their markers of cache mounts,
-    /// because a step may rely on what an earlier stage has left in a mount.
+    /// all the same, because the files that were read may contain the secret.
     func inputLineages(in live: [VertexID: LiveVertex]) -> (inherited: Lineage, reads: Lineage) {
         var (inherited, reads) = ([Lineage](), [Lineage]())
         for (edge, dependency) in zip(inputs, dependencies) {
@@ -76,7 +75,6 @@ extension LiveVertex {
         var lineage = Lineage(merging: inherited)
         lineage.add(AccessMark(isSecret: isSecret, sources: Set(vertex.operation.privateProxies)))
         for read in reads { lineage.add(read.accessMark) }
-        for run in reads.flatMap(\.cacheMountMarkers) { lineage.mark(run.key, generation: run.generation) }
         return (lineage, Lineage(merging: reads))
     }
 }

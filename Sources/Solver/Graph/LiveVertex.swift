@@ -100,6 +100,8 @@ struct LiveVertex: Sendable {
     var inputVersions: [Int] = []
     /// The number of times that its holders failed to deliver the result.
     var resultsLost = 0
+    /// The number of times that its cache mounts lacked writes that it depends on.
+    var mountRepairs = 0
     /// Whether it runs despite a remote cache hit, because the hit lacked an output or would be slower.
     var ignoresRemoteCache = false
     /// The remote cache hit to fall back to if the run fails or is too slow.
@@ -146,6 +148,7 @@ struct LiveVertex: Sendable {
             resultVersion, resultsLost, ignoresRemoteCache
         )
         (fresh.skipsOptionalDevices, fresh.isRead, fresh.hasReader) = (skipsOptionalDevices, isRead, hasReader)
+        fresh.mountRepairs = mountRepairs
         return fresh
     }
 

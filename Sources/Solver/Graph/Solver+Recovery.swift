@@ -110,22 +110,13 @@ extension Solver {
     /// Applies invalidations to the live graph.
     ///
     /// After a refresh, running builds keep their results, and later builds do not share their vertices. After the
-    /// revocation of a key, or of the writes to a cache mount, running builds rebuild the results.
+    /// revocation of a key, running builds rebuild the results.
     mutating func invalidated(_ invalidations: [Invalidation]) {
         let byKey = Dictionary(invalidations.map { ($0.key, $0) }) { $1 }
-        let hasRevokedKeys = invalidations.contains { $0.holder == nil }
         func applying(to vertex: LiveVertex) -> [Invalidation] {
             guard let key = vertex.key else { return [] }
-            var runs: [(key: CacheKey, generation: Int64?)] = [(key, vertex.anyResult?.lineage[key]?.generation)]
-            // The limit ends the repetitions if each run's writes are lost, such as on a node that cannot save them.
-            if hasRevokedKeys, vertex.resultVersion < Self.resultsLostMax {
-                let markers = (vertex.result ?? vertex.inferredResult)?.lineage.cacheMountMarkers ?? []
-                runs += markers.map { ($0.key, $0.generation) }
-            }
-            return runs.flatMap { run in
-                vertex.scope.readable.compactMap { byKey[run.key.scoped($0)] }
-                    .filter { $0.generation > run.generation ?? .min }
-            }
+            let generation = vertex.anyResult?.lineage[key]?.generation ?? .min
+            return vertex.scope.readable.compactMap { byKey[key.scoped($0)] }.filter { $0.generation > generation }
         }
         guard live.values.contains(where: { !applying(to: $0).isEmpty }) else { return }
         var stale: Set<CacheScope> = []
@@ -135,15 +126,20 @@ extension Solver {
                 if !vertex.ignoresCache || vertex.result != nil { stale.insert(vertex.scope) }
                 continue
             }
-            forgetResult(of: id)
-            live[id]?.inferredResult = nil
-            live[id]?.lazyResult = nil
-            live[id]?.assumedRun = nil
-            // A step that ignores the cache must not find its old run under its per-build key.
-            live[id]?.resultsLost = max(1, vertex.resultsLost)
-            forgetDescendants(of: id)
+            rebuild(id)
         }
         for scope in stale { epochs[scope, default: 0] += 1 }
+    }
+
+    /// Forgets a vertex's run and all that was built on it; the shell must not accept its record again.
+    mutating func rebuild(_ id: VertexID) {
+        forgetResult(of: id)
+        live[id]?.inferredResult = nil
+        live[id]?.lazyResult = nil
+        live[id]?.assumedRun = nil
+        // A step that ignores the cache must not find its old run under its per-build key.
+        if live[id]?.resultsLost == 0 { live[id]?.resultsLost = 1 }
+        forgetDescendants(of: id)
     }
 
     mutating func restart(_ id: VertexID) {

@@ -55,6 +55,8 @@ package enum SolverEvent: Sendable {
     case nodeLost(PeerID)
     /// No holder delivers the layers of an input.
     case inputLost(VertexID, input: Int)
+    /// The vertex has not started, because its cache mounts lack the writes of these runs, which it depends on.
+    case mountWritesMissing(VertexID, [Lineage.Run])
     /// No holder delivers the layers of a build's result; it is rebuilt when it is requested again.
     case resultLost(build: BuildID, Edge)
 }

@@ -91,3 +91,17 @@ package enum MountTable {
         guard code == 0 || code == EINVAL || code == ENOENT else { throw SystemError("umount2", path, code: code) }
     }
 }
+
+extension MountTable {
+    /// Returns the type of the file system that holds a path, such as `ext4`; nil if it is unknown.
+    package static func fileSystemType(of root: String) -> String? {
+        let resolved = realpath(root, nil)
+        defer { free(resolved) }
+        let path = resolved.map { String(cString: $0) } ?? root
+        let mounts = ((try? entries()) ?? []).filter {
+            $0.mountPoint == "/" || (path + "/").hasPrefix($0.mountPoint + "/")
+        }
+        // The deepest mount wins, and of two at one mount point the later one.
+        return mounts.reversed().max { $0.mountPoint.utf8.count < $1.mountPoint.utf8.count }?.fileSystemType
+    }
+}

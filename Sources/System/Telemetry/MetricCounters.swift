@@ -14,6 +14,8 @@ package final class MetricCounters: Sendable {
         /// Steps of these builds that were cache hits, and steps that ran once for several builds.
         package var stepsSavedByCache: UInt64 = 0
         package var stepsSavedByDeduplication: UInt64 = 0
+        /// The starts of the processes of these builds' steps, by cause.
+        package var stepStarts: [String: UInt64] = [:]
         /// Cache key lookups by result.
         package var localCacheHits: UInt64 = 0
         package var peerCacheHits: UInt64 = 0

@@ -56,6 +56,16 @@ package struct LayerEntry: Sendable, Hashable {
 
     package var isWhiteout: Bool { kind == .whiteout }
 
+    /// The path of the file that a hard link names; nil for other entries.
+    package var linkTarget: [UInt8]? {
+        if case .hardlink(let target) = kind { target } else { nil }
+    }
+
+    /// The path of the directory that contains `path`; empty for the root and its children.
+    package static func parent(of path: [UInt8]) -> [UInt8] {
+        Array(path[..<(path.lastIndex(of: UInt8(ascii: "/")) ?? 0)])
+    }
+
     /// Whether the entry can be a hard link's target: a regular file, symbolic link, device or FIFO.
     package var canHaveHardLinks: Bool { !isDirectory && !isWhiteout && linkTarget == nil }
 

@@ -56,3 +56,16 @@ package struct PartialLayer: Sendable {
         return own
     }
 }
+
+extension LayerManifest {
+    /// The entries that `isSelected` selects, and the directories above them, in order.
+    package func entriesWithParents(where isSelected: (LayerEntry) -> Bool) -> [LayerEntry] {
+        var parents: Set<[UInt8]> = []
+        var selected: [LayerEntry] = []
+        for entry in entries.reversed() where isSelected(entry) || parents.contains(entry.path) {
+            parents.insert(LayerEntry.parent(of: entry.path))
+            selected.append(entry)
+        }
+        return selected.reversed()
+    }
+}

@@ -1,4 +1,4 @@
-internal import ClusterModel
+package import ClusterModel
 internal import OCI
 
 /// The files that a step may use as sources: those that the build added to its base images.
@@ -58,6 +58,8 @@ package struct StepSources: Sendable {
 package struct SourceHistory: Sendable {
     /// The number of commands tracked per mount; the least recently run are dropped.
     static let commandsMax = 8
+    /// Version 0.2.0 has written other data with the format 2.
+    private static let format: UInt8 = 3
 
     private struct Run: Sendable {
         /// Unix nanoseconds; no output of the run is newer.
@@ -86,18 +88,15 @@ package struct SourceHistory: Sendable {
         dropOldRuns()
     }
 
-    /// Keeps the later run of each command.
-    package mutating func merge(_ other: SourceHistory) {
-        runs.merge(other.runs) { $0.time >= $1.time ? $0 : $1 }
-        dropOldRuns()
-    }
-
     private mutating func dropOldRuns() {
         let newest = runs.sorted { ($0.value.time, $0.key) > ($1.value.time, $1.key) }
         for (command, _) in newest.dropFirst(Self.commandsMax) { runs[command] = nil }
     }
 
-    func encode(to writer: inout ByteWriter) {
+    /// The form in a snapshot of the mount.
+    package var encoded: [UInt8] {
+        var writer = ByteWriter()
+        writer.append(Self.format)
         writer.appendVarint(runs.count)
         for (command, run) in runs.sorted(by: { $0.key < $1.key }) {
             writer.append(command)
@@ -108,9 +107,13 @@ package struct SourceHistory: Sendable {
                 writer.append(content)
             }
         }
+        return writer.bytes
     }
 
-    init(from reader: inout ByteReader) throws(CodecError) {
+    /// Reads `encoded`.
+    package init(decoding bytes: [UInt8]) throws(CodecError) {
+        var reader = ByteReader(bytes)
+        guard try reader.read(UInt8.self) == Self.format else { throw .invalid(field: "format") }
         for _ in 0..<(try reader.readVarint("commands", limit: Self.commandsMax)) {
             let command = try reader.read(UInt64.self)
             var run = Run(time: Int64(bitPattern: try reader.read(UInt64.self)))

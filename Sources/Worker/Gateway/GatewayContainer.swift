@@ -168,7 +168,7 @@ package final class GatewayContainer: BuildContainer {
             if let monitor {
                 if !cancellation.isRaised { monitor.finish(code: code, hasFailed: code != 0) }
                 if monitor.violation != nil { run.cgroup.killAll() }
-                monitor.cleanUpCacheMounts()
+                for path in monitor.overfilledCacheMounts { definition.cacheLease.discard(path) }
                 violation.withLock { $0 = monitor.violation }
             }
             if let limit = violation.withLock({ $0 }) { return .killed(limit.description) }
@@ -220,16 +220,13 @@ package final class GatewayContainer: BuildContainer {
         }
         cancellation.raise()
         let end = await tearDown()
-        var conflict: CacheMountConflict?
-        do { try await steps.commitCaches(of: definition) } catch { conflict = error as? CacheMountConflict }
+        await definition.cacheLease.release()
         agents.finish()
         charge?.end()
         onRelease(self)
         released.fulfil(())
         switch end {
-        case nil, .exited(0):
-            // Unlike a step, a container cannot be run again by the node.
-            if let conflict { throw BuildError("\(conflict), and were discarded; mount it with sharing=locked") }
+        case nil, .exited(0): break
         case .released: throw CancellationError()
         case .exited(let code): throw BuildError("exit code: \(code)", exitCode: code)
         case .notStarted(let reason), .killed(let reason): throw BuildError(reason)
@@ -289,7 +286,7 @@ extension ContainerExecutor {
                 }
             }
         } catch {
-            await abandonCaches(of: request)
+            await request.cacheLease.release()
             throw error
         }
     }

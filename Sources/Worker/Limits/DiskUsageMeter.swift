@@ -90,22 +90,14 @@ struct DiskUsageMeter: Sendable {
         return nil
     }
 
-    /// Deletes the largest files that changed in the cache mounts, until the rest of them is a tenth of the limit.
+    /// The directories of cache mounts whose changed files exceed a tenth of the limit.
     ///
     /// Files of a failed step normally stay. These would evict the rest of the cache, here and at nodes that fetch the mount.
-    func evictFromCacheMounts() {
-        // Index n has the bytes of the files whose size has n binary digits.
-        var sizeClasses = [Int64](repeating: 0, count: Int64.bitWidth)
-        func sizeClass(_ status: stat) -> Int { Int64.bitWidth - Self.bytes(of: status).leadingZeroBitCount }
-        walkChangedCacheFiles { _, _, status in sizeClasses[sizeClass(status)] += Self.bytes(of: status) }
-        var kept: Int64 = 0
-        let smallestEvicted = sizeClasses.firstIndex { bytes in
-            kept += bytes
-            return kept > limit.bytes / 10
-        }
-        guard let smallestEvicted else { return }
-        walkChangedCacheFiles { directory, name, status in
-            if sizeClass(status) >= smallestEvicted { unlinkat(directory.number, name, 0) }
+    var overfilledCacheDirectories: [String] {
+        cacheDirectories.filter { directory in
+            var bytes: Int64 = 0
+            walkChangedFiles(in: directory) { bytes += Self.bytes(of: $0) }
+            return bytes > limit.bytes / 10
         }
     }
 
@@ -125,7 +117,7 @@ struct DiskUsageMeter: Sendable {
         var (own, cached) = (Int64(0), Int64(0))
         for directory in upperDirectories { FileTree.walk(directory) { _, _, status in own += count(status) } }
         for status in deletedFiles(of: processes) { own += count(status) }
-        walkChangedCacheFiles { _, _, status in cached += count(status) }
+        for directory in Set(cacheDirectories) { walkChangedFiles(in: directory) { cached += count($0) } }
         // Other steps write to shared mounts too, and a change of metadata makes a whole file look new.
         let written = cacheDirectories.isEmpty ? [] : processes.compactMap(Self.bytesWritten)
         if !written.isEmpty { processBytes = max(processBytes ?? 0, written.reduce(0, +)) }
@@ -134,11 +126,9 @@ struct DiskUsageMeter: Sendable {
         return estimate
     }
 
-    private func walkChangedCacheFiles(_ visit: (FileDescriptor, [CChar], stat) -> Void) {
-        for directory in Set(cacheDirectories) {
-            FileTree.walk(directory) { parent, name, status in
-                if (status.st_ctim.tv_sec, status.st_ctim.tv_nsec) >= started { visit(parent, name, status) }
-            }
+    private func walkChangedFiles(in directory: String, _ visit: (stat) -> Void) {
+        FileTree.walk(directory) { _, _, status in
+            if (status.st_ctim.tv_sec, status.st_ctim.tv_nsec) >= started { visit(status) }
         }
     }
 

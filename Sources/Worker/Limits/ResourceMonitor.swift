@@ -122,9 +122,9 @@ final class ResourceMonitor {
         if violation == nil, hasFailed, let limit = exhaustedPids { violation = .pids(limit) }
     }
 
-    /// Frees what a container that exceeded the disk limit wrote to cache mounts; its processes must have ended.
-    func cleanUpCacheMounts() {
-        if case .disk? = violation { subject.disk?.evictFromCacheMounts() }
+    /// The directories of the cache mounts by which a container has exceeded the disk limit.
+    var overfilledCacheMounts: [String] {
+        if case .disk? = violation { subject.disk?.overfilledCacheDirectories ?? [] } else { [] }
     }
 
     /// Makes the last measurement that needs the runtime's process, which has exited and was not waited for yet.

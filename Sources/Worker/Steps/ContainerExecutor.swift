@@ -19,9 +19,7 @@ package final class ContainerExecutor: Sendable {
     package let configuration: ContainerExecutorConfiguration
     let snapshots: SnapshotStore
     let runDirectory: RunDirectory
-    let caches: CacheMounts
-    /// Nil if cache mounts are not synchronized with other nodes.
-    let synchronizer: (any CacheMountSynchronizer)?
+    let cacheMounts: (any CacheMountProvider)?
     let networks: NetworkPool
     let limiter: CgroupLimiter
     let proxyBuffers: ProxyBuffers
@@ -30,18 +28,17 @@ package final class ContainerExecutor: Sendable {
 
     /// Creates the executor and cleans up steps that a crash left behind.
     ///
-    /// Without `cacheMounts`, it opens their directories itself, and no other node sees them.
+    /// Without `cacheMounts`, steps cannot have any.
     package init(
         configuration: ContainerExecutorConfiguration, snapshots: SnapshotStore,
-        cacheMounts: (store: CacheMountStore, synchronizer: any CacheMountSynchronizer)? = nil
+        cacheMounts: (any CacheMountProvider)? = nil
     ) throws {
         self.configuration = configuration
         self.snapshots = snapshots
         HiddenMounts.coverIfRootless()
         limiter = CgroupLimiter(configuration)
         proxyBuffers = ProxyBuffers(memoryBytes: Int(clamping: limiter.limits.machineBytes ?? 0))
-        caches = try (cacheMounts?.store ?? CacheMountStore(root: configuration.root)).caches
-        synchronizer = cacheMounts?.synchronizer
+        self.cacheMounts = cacheMounts
         runDirectory = try RunDirectory(path: "\(configuration.root)/run")
         networks = try NetworkPool(
             configuration.network, root: configuration.root, directory: runDirectory.runtimeState)
@@ -111,7 +108,7 @@ package final class ContainerExecutor: Sendable {
 
     /// Runs a step and commits its outputs; the results are indexed by output, with nil for gaps.
     ///
-    /// A step runs again if its writes to a cache mount conflict with those that another replica has committed first.
+    /// - Throws: `OperationError`; `CacheMountError` or the error of `OperationContext.willStart` if it has not started.
     package func execute(
         _ op: Pb_ExecOp, platform: Pb_Platform?, resources: Pb_LinuxResources?, inputs: [LayerChain],
         context: OperationContext, share: StepResourceOptions = StepResourceOptions()
@@ -119,37 +116,21 @@ package final class ContainerExecutor: Sendable {
         try Task.checkCancellation()
         try op.check(entitlements: context.entitlements)
         try Emulation.check(platform)
-        var conflicts = 0
-        while true {
-            let request = try await resolveRequest(
-                op, resources: resources, inputs: inputs, context: context, share: share, conflicts: conflicts)
-            do { return try await executeAndCommit(request, platform: platform) } catch let conflict
-                as CacheMountConflict
-            {
-                conflicts += 1
-                guard conflicts < Self.cacheAttemptsMax else {
-                    throw OperationError.invalid(
-                        "\(conflict), in \(conflicts) runs of this step; check the network between the nodes, or mount "
-                            + "it with sharing=locked")
-                }
-                context.log(2, Array("peerbuild: \(conflict); running this step again\n".utf8))
-            }
-        }
-    }
-
-    private func executeAndCommit(_ request: Request, platform: Pb_Platform?) async throws -> [LayerChain?] {
+        let request = try await resolveRequest(op, resources: resources, inputs: inputs, context: context, share: share)
         let outputs: [LayerChain?]
-        do { outputs = try await execute(request, platform: platform) } catch {
-            // The command may have failed because its mount no longer had a consistent state.
-            if let conflict = await abandonCaches(of: request), case OperationError.exit = error { throw conflict }
+        do {
+            try context.willStart(request.cacheLease.writes, request.cacheLease.branches)
+            outputs = try await execute(request, platform: platform)
+        } catch {
+            await request.cacheLease.release()
             throw error
         }
-        guard !request.heldCaches.isEmpty else { return outputs }
-        // Garbage collection may run while the commit waits for a lock.
+        guard !request.caches.isEmpty else { return outputs }
+        // Garbage collection may run while the release waits for other nodes.
         let layers = outputs.flatMap { $0?.layers.map(\.id) ?? [] }
         let isPinned = (try? snapshots.pin(layers)) != nil
         defer { if isPinned { snapshots.unpin(layers) } }
-        try await commitCaches(of: request)
+        await request.cacheLease.release()
         return outputs
     }
 
@@ -207,10 +188,9 @@ package final class ContainerExecutor: Sendable {
         var inputs: [LayerChain]
         var secrets: StepMounts.Secrets = [:]
         var environmentSecrets: [(name: String, value: String)] = []
-        /// The leases by position in `mounts`; several mounts may share one.
-        var caches: [Int: CacheMounts.Lease] = [:]
-        /// One entry for each distinct cache mount.
-        var heldCaches: [HeldCache] = []
+        /// The directories of cache mounts by position in `mounts`; several mounts may share one.
+        var caches: [Int: String] = [:]
+        var cacheLease = CacheMountLease()
         var devices = CDIContainerEdits()
         var context: OperationContext
         var share = StepResourceOptions()
@@ -226,7 +206,7 @@ package final class ContainerExecutor: Sendable {
 
     func resolveRequest(
         _ written: Pb_ExecOp, resources: Pb_LinuxResources?, inputs: [LayerChain], context: OperationContext,
-        share: StepResourceOptions = StepResourceOptions(), conflicts: Int = 0
+        share: StepResourceOptions = StepResourceOptions()
     ) async throws -> Request {
         let op = written.withAbsoluteMounts
         guard let root = op.mounts.first(where: { StepMounts.components($0.dest).isEmpty && $0.mountType == .bind })
@@ -248,7 +228,7 @@ package final class ContainerExecutor: Sendable {
         }
         request.environmentSecrets = try await variables(of: op.secretenv, context)
         request.mounts = try await withoutMissingAgents(sorted, context)
-        try await acquireCaches(&request, conflicts: conflicts)
+        try await acquireCaches(&request)
         return request
     }
 
@@ -360,7 +340,7 @@ package final class ContainerExecutor: Sendable {
         // The kernel may have killed the runtime instead of the container.
         if monitor.violation != nil || monitor.memory.kill != nil { container.cleanUp() }
         guard let violation = monitor.violation else { return }
-        monitor.cleanUpCacheMounts()
+        for path in monitor.overfilledCacheMounts { request.cacheLease.discard(path) }
         throw .limitExceeded(
             violation, arguments: request.op.meta.args, code: hasFailed ? code : ResourceMonitor.killedCode)
     }

@@ -206,10 +206,10 @@ import Testing
             // `cache revoke` selects images by their origins, which include those of a base image without layers.
             try await team.build(in: "main") { handle in
                 let build = try #require(handle as? Build)
-                #expect(await build.node.solver.runs(of: build.id).origins.runs.isEmpty)
+                #expect(await build.node.solver.runs(of: build.id).origins.isEmpty)
                 _ = try await handle.resolveSource(SourceQuery(team.saved("plain")), policies: [])
-                #expect(await !build.node.solver.runs(of: build.id).origins.runs.isEmpty)
-                #expect(await !build.node.solver.allAccess(of: build.id).origins.runs.isEmpty)
+                #expect(await !build.node.solver.runs(of: build.id).origins.isEmpty)
+                #expect(await !build.node.solver.allAccess(of: build.id).origins.isEmpty)
                 return try Self.step()
             }
             // Like the variables of a base image without layers, which is not in the graph.
@@ -402,11 +402,9 @@ import Testing
         message.hasAccessMark_p = false
         #expect(try PeerMessage.savedImageEntry(message).image.isSecret)
 
-        var lineage = Lineage()
-        lineage.mark(Lineage.marker(ofCacheMount: "/c", in: .root))
-        #expect(lineage.accessMark == AccessMark())
         let former = Lineage.marker("cache mount").digest.bytes.prefix(8) + root.digest.bytes.dropFirst(8)
-        lineage.mark(CacheKey(try #require(Digest(bytes: Array(former)))))
-        #expect(lineage.accessMark == .secret)
+        let entry = Lineage.Run(
+            key: CacheKey(try #require(Digest(bytes: Array(former)))), id: Lineage.Run.deterministic)
+        #expect(try Lineage(decoding: Lineage([entry]).encoded).accessMark == .secret)
     }
 }

@@ -165,7 +165,7 @@ import Testing
             let marked = try store.leastRecentlyUsed(.max).filter(\.lineage.isSecret)
             #expect(marked.count == 2)
             for var record in marked where !hasMarkers {
-                record.lineage = Lineage(record.lineage.runs.filter { !Lineage([$0]).isSecret })
+                record.lineage = Lineage(record.lineage.runs)
                 try store.store(record, aliases: try store.aliases(of: record.key))
             }
             #expect(try await Self.build(definition, in: "", cluster) == "marker")

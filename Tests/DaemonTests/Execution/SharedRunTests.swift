@@ -24,7 +24,7 @@ struct SharedRunTests {
                 observer: .init(
                     started: { self.add("started") }, log: { self.add("\($0):" + String(decoding: $1, as: UTF8.self)) },
                     progress: { self.add("\($0.id) \($0.current)\($0.isDone ? " done" : "")") },
-                    attemptBegan: { self.add("attempt \($0.rawValue) \($1)") }))
+                    attemptBegan: { self.add("attempt \($0.node.rawValue) \($0.nodeName)") }))
         }
 
         private func add(_ message: String) { messages.withLock { $0.append(message) } }
@@ -40,7 +40,7 @@ struct SharedRunTests {
         run.observer.progress(ProgressStatus("pull", current: 1, total: 2))
         run.observer.progress(ProgressStatus("pull", current: 2, total: 2, isDone: true))
         run.observer.started()
-        run.observer.attemptBegan(PeerID(rawValue: 7), "n7")
+        run.observer.attemptBegan(StepStart(node: PeerID(rawValue: 7), nodeName: "n7"))
         run.observer.log(1, Array("one".utf8))
         let second = try #require(run.join(late.follower))
         run.observer.log(2, Array("two".utf8))

@@ -24,6 +24,8 @@ struct BuilderModel {
     /// The output that a repeated build must have.
     private var outputs: [Definition: Files] = [:]
     private var round = 0
+    /// The instructions that may have run again in this round for their writes to a cache mount.
+    private var repaired: Set<Int> = []
 
     /// Returns the first violation, or nil if one builder could have produced the trace.
     static func check(_ trace: Trace, of history: History) -> Violation? {
@@ -32,8 +34,8 @@ struct BuilderModel {
         do {
             for round in history.rounds.indices {
                 try ScopeModel(history: history, trace: trace).check(round: round)
+                model.repaired = try mounts.check(round: round)
                 try model.check(round: round)
-                try mounts.check(round: round)
             }
             return nil
         } catch {
@@ -57,7 +59,7 @@ struct BuilderModel {
         // Unlike a prune, a loss brings back no result that was replaced.
         if history.hasBucketLoss(in: round) { (local.actions, local.definitions, outputs) = ([], [], [:]) }
         // A new layer may differ from the old one in its timestamps, so steps on top of it may execute again.
-        let uncached = Set(builds.flatMap(history.uncachedInstructions))
+        let uncached = repaired.union(builds.flatMap(history.uncachedInstructions))
         forget(resultsOnTopOf: uncached)
         exported = exported.mapValues { distrusting($0, after: uncached) }
         var evaluations: [Int: [BuildEvaluation]] = [:]
@@ -162,7 +164,7 @@ struct BuilderModel {
 
     /// Whether a build may need the result of an action even though a cache has results of later instructions.
     private func demands(_ build: History.Build, _ action: Action, given cache: Cache) -> Bool {
-        let uncached = Set(builds.flatMap(history.uncachedInstructions))
+        let uncached = repaired.union(builds.flatMap(history.uncachedInstructions))
         let needed = history.ancestry(of: target(of: build).instruction) { instruction in
             let definition = Definition(of: instruction, in: build, history)
             return !cache.definitions.contains(definition)
@@ -242,7 +244,7 @@ struct BuilderModel {
             cache.definitions.formUnion(layers.map { Definition(of: $0, in: build, history) })
         }
         let concurrent = builds.filter { $0.id != build.id }
-        exported[build.id] = distrusting(cache, after: Set(concurrent.flatMap(history.uncachedInstructions)))
+        exported[build.id] = distrusting(cache, after: repaired.union(concurrent.flatMap(history.uncachedInstructions)))
     }
 
     /// A builder may ignore the entries of a remote cache that predate a refresh of anything that they were made from.

@@ -1,4 +1,4 @@
-/// The model of one builder's cache mounts: checks what each execution found in its mount, round by round.
+/// The model of cache mounts (docs/dev/decisions/002-cache-mounts.md): checks what each execution found in its mount.
 struct MountModel {
     private typealias Sharing = History.MountUse.Sharing
 
@@ -9,8 +9,9 @@ struct MountModel {
         var keptSince = 0
         /// Writes of earlier rounds than this must be gone.
         var clearedIn = 0
-        /// Whether a `private` mount may have several directories, any of which a step can get.
+        /// Whether the mount may have several branches, any of which a step can get.
         var hasForked = false
+        var mayHaveLostWrites = false
     }
 
     private let history: History
@@ -22,8 +23,23 @@ struct MountModel {
         self.trace = trace
     }
 
-    mutating func check(round: Int) throws(Violation) {
+    /// Returns the instructions that may have run again because a later one needed their writes.
+    mutating func check(round: Int) throws(Violation) -> Set<Int> {
         for sharing in Sharing.allCases { try check(sharing, round: round) }
+        let needed = history.rounds[round].builds.flatMap { history.runs(neededBy: $0.target) }
+        let repaired = trace.executions.filter { execution in
+            guard execution.round == round, let sharing = use(execution)?.sharing, let mount = mounts[sharing],
+                mount.hasForked || mount.mayHaveLostWrites,
+                trace.executions[..<execution.id].contains(where: {
+                    $0.action.instruction == execution.action.instruction
+                })
+            else { return false }
+            let later = history.instructions(onTopOf: [execution.action.instruction]).subtracting([
+                execution.action.instruction
+            ])
+            return needed.contains { $0.mount?.sharing == sharing && later.contains($0.id) }
+        }
+        return Set(repaired.map(\.action.instruction))
     }
 
     private func use(_ execution: Execution) -> History.MountUse? {
@@ -44,21 +60,31 @@ struct MountModel {
         // After a loss, a step still finds the writes of the cached steps that it depends on.
         if history.hasBucketLoss(in: round) { mount.durable = [] }
         if history.hasBucketFault(in: round) { mount.keptSince = round }
-        if sharing == .private, builds.count > 1 || !failures.isEmpty || !areOrdered(users) { mount.hasForked = true }
+        if mount.keptSince > 0 || history.hasBucketLoss(in: round) { mount.mayHaveLostWrites = true }
+        let nodes = Set(users.map { builds[0].placement[$0.action.instruction] })
+        let areSeparated = !areOrdered(users) && (sharing == .private || nodes.count > 1)
+        // A step waits only three seconds for the node of a branch.
+        let isHolderSilent = history.rounds[round].freeze.map { $0.duration > .seconds(2) } ?? false
+        if builds.count > 1 && users.count > 1 || areSeparated || isHolderSilent && !users.isEmpty
+            || sharing == .private && !failures.isEmpty
+        {
+            mount.hasForked = true
+        }
         if isCleared, builds.count > 1 || !failures.isEmpty {
             // The mount is cleared at an unknown moment of this round, if at all.
-            mount.keptSince = round + 1
+            (mount.keptSince, mount.mayHaveLostWrites) = (round + 1, true)
             return
         }
         if isCleared { mount.clearedIn = round }
         for user in users {
             try checkIsCleared(mount, for: user)
-            let isExclusive = sharing == .locked && failures.isEmpty
+            let isExclusive = sharing == .locked && failures.isEmpty && !mount.hasForked
             let predecessors = isExclusive ? users.filter { $0.id < user.id } : []
             if let other = predecessors.first(where: { !$0.ended(before: user) }) {
                 throw violation(user, "has the locked mount at the same time as e\(other.id)")
             }
-            if !mount.hasForked { try checkWrites(mount, plus: predecessors, areSeenBy: user) }
+            try checkHasOneHistory(user)
+            try checkWrites(mount, plus: predecessors, areSeenBy: user)
         }
         // A build waits for its failing step and that step's inputs, but not for the steps that it cancels.
         let awaited = failures.isEmpty ? users : failures.count == 1 ? failures + certainDependencies(failures[0]) : []
@@ -93,11 +119,27 @@ struct MountModel {
         }
     }
 
+    /// The writers that a step finds have run in one directory, or in exact copies of it.
+    private func checkHasOneHistory(_ reader: Execution) throws(Violation) {
+        let writers = trace.executions[..<reader.id].filter { reader.mount[$0.marker] != nil }
+        for later in writers {
+            for earlier in trace.executions[..<later.id]
+            where earlier.round < later.round && earlier.ended(before: later) {
+                guard (later.mount[earlier.marker] == nil) != (reader.mount[earlier.marker] == nil) else { continue }
+                throw violation(reader, "finds the files of e\(later.id), but disagrees with it about e\(earlier.id)")
+            }
+        }
+    }
+
     private func checkWrites(_ mount: Mount, plus others: [Execution], areSeenBy reader: Execution) throws(Violation) {
         let earlier = trace.executions[..<reader.id].filter { use($0)?.sharing == use(reader)?.sharing }
-        var required = earlier.filter { mount.durable.contains($0.id) } + others
+        var required = mount.hasForked ? [] : earlier.filter { mount.durable.contains($0.id) } + others
+        // A result from a remote cache names no writes.
+        let hasImports = history.rounds[...reader.round].contains { $0.builds.contains { $0.cacheFrom != nil } }
         for group in trace.dependencies(of: reader)
-        where group.allSatisfy({ earlier.contains($0) && $0.round >= mount.keptSince }) {
+        where group.allSatisfy({
+            earlier.contains($0) && (!hasImports || $0.round >= mount.keptSince && !mount.hasForked)
+        }) {
             required.append(group.last { reader.mount[$0.marker] != nil } ?? group[0])
         }
         for writer in required {

@@ -12,7 +12,7 @@ final class StepServer: Sendable {
     ///
     /// Proxy arguments are not part of cache keys, so those steps have the same keys as the team's.
     static let buildArgument = "ftp_proxy"
-    /// The directory of a cache mount that steps write to; only in such a shard are files taken for cache entries.
+    /// The directory of a cache mount that steps write to.
     private static let shard = "/m/0"
     /// The time for which a step holds its cache mount, so that steps which can overlap often do.
     private static let mountHoldTime = DispatchTimeInterval.milliseconds(40)

@@ -97,7 +97,7 @@ struct Violation: Error, Hashable, Sendable, CustomStringConvertible {
         case remoteCache = "remote-cache"
         /// Concurrent builds execute a common step once.
         case once
-        /// A cache mount has the writes of earlier steps, and a locked one has one user at a time.
+        /// A cache mount has one history, with the writes that a step depends on; see `MountModel`.
         case mounts
         /// Nothing that a step or build reads was written outside its own scope and its ancestors.
         case scopes

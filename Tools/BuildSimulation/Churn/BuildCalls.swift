@@ -11,31 +11,34 @@ internal import Solver
 struct BuildCalls {
     /// The run time of each step of a build; the first uses the cache mount, if there is one.
     private static let stepSeconds = [20.0, 5, 1]
-    /// The keys by which an idle node announces its replica of a mount.
-    private static let holderKeys = 5
     private static let slots = 4
 
-    private(set) var (placement, claims, estimates) = (0, 0, 0)
-    private(set) var mounts: MountCluster
+    private(set) var (placement, claims, estimates, mounts) = (0, 0, 0, 0)
     /// The keys that the steps add to the cache map, by second.
     private(set) var additions: [[ChurnSchedule.Addition]] = []
+    /// The nodes in the order of their first start, and those that are up.
+    private var ids: [PeerID] = []
+    private var live: Set<PeerID> = []
+    /// The nodes that have written to the mount, the last one first.
     private var holders: [PeerID] = []
     private var builds = 0
 
     init(_ schedule: ChurnSchedule) {
-        mounts = MountCluster(seed: schedule.seed, size: schedule.nodes, losesCalls: false)
+        var random = SplitMix64(seed: schedule.seed)
+        ids = (0..<schedule.nodes).map { _ in PeerID(rawValue: random.next()) }
+        live = Set(ids)
         for second in schedule.seconds {
-            mounts.advance(by: 1)
             additions.append([])
-            for (kind, coordinator) in second.builds { build(at: mounts.ids[coordinator], kind) }
+            for (kind, coordinator) in second.builds { build(at: ids[coordinator], kind) }
             for (old, _) in second.replacements {
-                mounts.declareDead(mounts.ids[old])
-                mounts.join()
+                live.remove(ids[old])
+                ids.append(PeerID(rawValue: random.next()))
+                live.insert(ids[ids.count - 1])
             }
         }
     }
 
-    private func peers(of node: PeerID) -> [PeerID] { mounts.nodes[node]?.live.subtracting([node]).sorted() ?? [] }
+    private func peers(of node: PeerID) -> [PeerID] { live.subtracting([node]).sorted() }
 
     private mutating func build(at coordinator: PeerID, _ kind: ChurnSchedule.Kind) {
         builds += 1
@@ -49,18 +52,18 @@ struct BuildCalls {
                     vertex: VertexID(digest: key.digest), segment: SegmentID(number: index), key: key, aliases: [],
                     inputs: [], excluded: [], rest: [], secondaryInputs: [], ignoresCache: kind == .noCache,
                     requiresOptionalDevices: false), segment: [name])
-            if hasMount { request.mountHolders = [holders] }
+            if hasMount { request.mountHolders = [Array(holders.filter(live.contains).prefix(1))] }
             guard let node = place(request, PlacementID(number: index + 1), in: &queue, at: coordinator, among: known),
-                let number = mounts.ids.firstIndex(of: node)
+                let number = ids.firstIndex(of: node)
             else { preconditionFailure("step \(name) has no node") }
             claims += ClaimSearch(key: key, claimant: node).arbiters(among: peers(of: node)).count { $0 != node }
             if EstimateOwners.owner(of: StepName(name), among: known + [coordinator]) != coordinator { estimates += 1 }
             if hasMount {
-                mounts.step(at: node)
-                mounts.becomeIdle(node)
-                if !holders.contains(node) { holders.append(node) }
+                // The two last writers are asked, and the snapshot is offered to one node.
+                mounts += holders.prefix(2).count { $0 != node && live.contains($0) } + 1
+                holders = [node] + holders.filter { $0 != node }
             }
-            additions[additions.count - 1].append((number, hasMount ? 1 + Self.holderKeys : 1, Self.stepSeconds[index]))
+            additions[additions.count - 1].append((number, 1, Self.stepSeconds[index]))
         }
     }
 
@@ -83,7 +86,7 @@ struct BuildCalls {
             case .ask(let query):
                 placement += query.peers.count
                 let asked = query.peers + (query.includesCoordinator ? [coordinator] : [])
-                let answering = asked.filter { mounts.nodes[$0]?.isRunning == true }
+                let answering = asked.filter(live.contains)
                 event = .offered(
                     id, answering.map { Candidate(peer: $0, slots: Self.slots, running: 0, queued: 0, bytesToPull: 0) })
             case .finish(let decision): return decision?.node

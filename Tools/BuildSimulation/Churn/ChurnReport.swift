@@ -9,7 +9,7 @@ package struct ChurnReport: Sendable {
     /// The average load of a node, by protocol.
     package let loads: [(name: String, load: NodeLoad)]
     package let maps: MapChurnExperiment.Report
-    /// The reads of a map or searches of a mount that have missed a finished write.
+    /// The reads of a map that have missed a finished write.
     package let violations: [String]
 
     /// Runs the simulations.
@@ -21,11 +21,11 @@ package struct ChurnReport: Sendable {
         maps = MapChurnExperiment(schedule).run()
         loads = [
             ("gossip", gossip), ("cacheMap", try schedule.gossipLoad(with: calls.additions) - gossip),
-            ("replicatedMaps", maps.load), ("cacheMounts", load(calls: calls.mounts.allCalls)),
+            ("replicatedMaps", maps.load), ("cacheMounts", load(calls: calls.mounts)),
             ("placement", load(calls: calls.placement)), ("claims", load(calls: calls.claims)),
             ("estimates", load(calls: calls.estimates)),
         ]
-        violations = calls.mounts.violations + (maps.staleReads > 0 ? ["\(maps.staleReads) stale reads of maps"] : [])
+        violations = maps.staleReads > 0 ? ["\(maps.staleReads) stale reads of maps"] : []
     }
 
     package var total: NodeLoad { loads.reduce(.zero) { $0 + $1.load } }

@@ -40,6 +40,7 @@ final class BuildCluster {
     private(set) var nodes: [SimulatedNode] = []
     private(set) lazy var network = BuildNetwork(self)
     private(set) lazy var checker = BuildChecker(self)
+    private(set) lazy var mounts = MountChecker(self)
     /// Runs the tasks of the real shells.
     let tasks: DeterministicExecutor
     private(set) var now = MonotonicInstant.zero

@@ -1,3 +1,4 @@
+internal import CacheMounts
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -11,9 +12,9 @@ internal import Solver
 internal import SwiftProtobuf
 internal import Tasks
 
-/// A node's real `SolverShell`, `Dispatcher`, `SchedulerShell`, `Executor` and `ReplicatedMaps`, on a simulated machine.
+/// A node's real `SolverShell`, `Dispatcher`, `SchedulerShell`, `Executor`, `ClusterMounts` and `ReplicatedMaps`.
 ///
-/// They exchange their real messages over `BuildNetwork`.
+/// They run on a simulated machine, and exchange their real messages over `BuildNetwork`.
 ///
 /// This type and the adapters beside it are `@unchecked Sendable` because all their tasks run on the simulation's one
 /// thread (`DeterministicExecutor`).
@@ -30,6 +31,9 @@ final class NodeShells: @unchecked Sendable {
     private let maps: ReplicatedMaps
     private let runner: SimulatedRunner
     private let claimServer = ClaimServer()
+    let disk: SimulatedMountDisk
+    /// Nil unless the workload has cache mounts.
+    private let mounts: ClusterMounts?
     private let executor: Executor
     private let scheduler: SchedulerShell
     private let solver: SolverShell
@@ -54,7 +58,20 @@ final class NodeShells: @unchecked Sendable {
             preconditionFailure("cannot open a map that has no file")
         }
         let cache = SimulatedCache(node, invalidations: invalidations)
-        runner = SimulatedRunner(node, clock: clock)
+        disk = SimulatedMountDisk(node, clock: clock)
+        var mountSettings = MountSettings()
+        if settings.defect == .noSnapshots { mountSettings.local = ["*"] }
+        let claims = ClaimClient(
+            claimServer: claimServer,
+            dialer: SimulatedDialer(node, clock: clock, isIsolated: settings.defect == .noMountSearch),
+            logger: logger)
+        mounts =
+            settings.cacheMounts == nil
+            ? nil
+            : try? ClusterMounts(
+                disk, mountSettings, claims: claims, invalidations: invalidations, maps: maps, isDraining: { false },
+                seed: SplitMix64.mix(settings.seed) &+ node.id.rawValue << 32, jobs: jobs, logger: logger)
+        runner = SimulatedRunner(node, mounts: mounts, clock: clock)
         let (slots, memory) = (settings.slots(of: node.number), settings.announcedMemory(of: node.number))
         executor = Executor(
             runner: runner, layers: cache, records: cache,
@@ -69,10 +86,12 @@ final class NodeShells: @unchecked Sendable {
             placementTimeout: .zero, jobs: jobs, logger: logger)
         solver = SolverShell(
             dispatcher: dispatcher, sources: cache,
-            leases: LeaseRenewal(dialer: dialer, interval: LeaseRenewal.defaultInterval, logger: logger), users: users)
+            leases: LeaseRenewal(dialer: dialer, interval: LeaseRenewal.defaultInterval, logger: logger), users: users,
+            mounts: mounts)
 
         ExecutionService(executor: executor, dialer: dialer) { _ in nil }.register(in: &services)
         claimServer.register(in: &services)
+        mounts?.register(in: &services)
         services.register(unary: .offer) { [scheduler] request, peer in
             try await scheduler.serve(request, from: peer)
         }
@@ -117,6 +136,7 @@ final class NodeShells: @unchecked Sendable {
         jobs.start { [self] in
             var identity = BuildIdentity(id: build.id)
             if node.cluster.settings.defect != .noScopes { identity.scope = build.scope }
+            identity.project = UInt64(build.index % 3)
             await solver.begin(SolverShell.Client(identity: identity))
             let result: Result<Assignment.Input, VertexFailure>
             do {
@@ -127,6 +147,9 @@ final class NodeShells: @unchecked Sendable {
             let hasEnded = node.finish(build.id, with: result)
             try? await clock.sleep(for: Self.exportDelay)
             await solver.end(build.id)
+            if let mounts, let bucket = node.cluster.mounts.bucket {
+                await bucket.upload(from: mounts, layers: disk, isDrain: true)
+            }
             if hasEnded { node.cluster.returned(build, from: node) }
         }
     }

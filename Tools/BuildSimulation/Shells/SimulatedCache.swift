@@ -31,8 +31,6 @@ extension SimulatedCache: LayerStore {
 extension SimulatedCache: RecordProvider {
     func local(_ key: CacheKey) -> FoundRecord? { store.record(of: key) }
 
-    func publishers(of key: CacheKey) async -> [PeerID] { [] }
-
     func find(
         _ key: CacheKey, in scopes: [CacheScope], queriesAll: Bool, lookahead: PrefetchedRecords.Lookahead?,
         accepts: RecordIndex.Filter?

@@ -1,4 +1,5 @@
 internal import CacheMap
+internal import CacheMounts
 internal import ClusterCache
 internal import ClusterModel
 internal import Execution
@@ -8,6 +9,7 @@ internal import OCI
 internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
+internal import Transfer
 internal import Worker
 
 /// Runs steps on `SimulatedCPU` and `SimulatedStore`, and reports them to `BuildChecker`.
@@ -21,17 +23,20 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
 
     private unowned let machine: SimulatedNode
     private let clock: VirtualClock
+    private let mounts: ClusterMounts?
     private(set) var runs: [SimulatedRun] = []
     var beforeGC: () async -> Void = {}
     private var cluster: BuildCluster { machine.cluster }
 
-    init(_ machine: SimulatedNode, clock: VirtualClock) {
+    init(_ machine: SimulatedNode, mounts: ClusterMounts?, clock: VirtualClock) {
+        self.mounts = mounts
         self.machine = machine
         self.clock = clock
     }
 
     var node: NodeInfo {
         var node = NodeInfo(peer: machine.id, slots: cpuCount)
+        node.capabilities = .mountBranches
         node.memory = cluster.settings.announcedMemory(of: machine.number)
         return node
     }
@@ -140,6 +145,37 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
         if run.cost.takesSlot { cluster.checker.slotGranted(to: run, before: machine.queuedRuns) }
         if machine.refusesSteps { throw VertexFailure("no runtime", cause: .node(.runtime)) }
         try await reclaimSpace(for: run)
+        guard let mounts, !step.operation.cacheMounts.isEmpty else { return [try await execute(run, share)] }
+        var context = step.context(on: machine.id, named: "", observer)
+        if cluster.settings.defect == .noRequiredWrites { context.mountRequirements = MountRequirements() }
+        if cluster.settings.defect == .noSnapshots { context.mountRequirements.mayMove = false }
+        func uses(locking: Bool) -> [CacheMountUse] {
+            step.operation.cacheMounts.map {
+                CacheMountUse(
+                    id: $0.id, rootKey: Digest.of($0.id.utf8), sharing: locking ? $0.sharing : .shared, writes: true)
+            }
+        }
+        let lease = try await mounts.acquire(
+            uses(locking: cluster.settings.defect != .noLocks),
+            sources: StepSources(command: step.operation.exec.meta.args),
+            context: context)
+        let result: LayerChain
+        do {
+            try context.willStart(lease.writes, lease.branches)
+            let number = cluster.mounts.began(run, uses(locking: true), in: lease.paths)
+            defer { cluster.mounts.ended(number, of: run, in: lease.paths) }
+            let output = try await execute(run, share)
+            if let layer = output.layers.last { cluster.mounts.made(layer, by: number) }
+            result = output
+        } catch {
+            await lease.release()
+            throw error
+        }
+        await lease.release()
+        return [result]
+    }
+
+    private func execute(_ run: SimulatedRun, _ share: StepResourceOptions) async throws -> LayerChain {
         cluster.checker.runStarted(run)
         if run.cost.takesSlot {
             defer { machine.cpu.remove(run) }
@@ -149,7 +185,7 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
             try await clock.sleep(for: .seconds(run.cost.seconds))
         }
         try await reclaimSpace(for: run)
-        return [machine.store.addOutput(of: run)]
+        return machine.store.addOutput(of: run)
     }
 
     /// Reports the usage of a run of a `MixedWorkload`, and throws if it was killed.

@@ -3,8 +3,9 @@ internal import ReplicatedState
 
 /// Measures the replicated maps on a `ChurnSchedule`.
 ///
-/// Every build reads the invalidations, which is all that a plain build, one with a cache mount and the first of a new
-/// scope do with the maps. A `--no-cache` build then writes one, and a saved build reads and writes the saved images.
+/// Every build reads the invalidations, which is all that a plain build and the first of a new scope do with the maps. A
+/// `--no-cache` build then writes one, and a saved build reads and writes the saved images. A build with a cache mount
+/// does the same with its holders, which both its coordinator and its executor read.
 package struct MapChurnExperiment: Sendable {
     /// The traffic is that of the maps alone, without the framing of links.
     package struct Report: Sendable {
@@ -19,8 +20,8 @@ package struct MapChurnExperiment: Sendable {
         package var staleReads = 0
     }
 
-    /// The entries of ten steps, and the entry of an image with ten layers.
-    private static let invalidationBytes = 500, savedImageBytes = 1_500
+    /// The entries of ten steps, of an image with ten layers, and of a mount that five projects use on a node.
+    private static let invalidationBytes = 500, savedImageBytes = 1_500, holderBytes = 150
     /// A node notices a change of the members after up to this time.
     private static let detectionSeconds = 4
     private static let settlingSeconds = 15
@@ -51,10 +52,13 @@ package struct MapChurnExperiment: Sendable {
                         key += 1
                         cluster.publish(key, at: node, padding: Self.invalidationBytes)
                         spreading.append((key, cluster.elapsed))
-                    } else if kind == .saved {
+                    } else if kind == .saved || kind == .cacheMount {
+                        if kind == .cacheMount { cluster.read(["a", "b"], at: node) {} }
                         cluster.read(["a", "b"], at: node) {
                             key += 1
-                            cluster.publish(key, in: "b", at: node, toAll: false, padding: Self.savedImageBytes)
+                            cluster.publish(
+                                key, in: "b", at: node, toAll: false,
+                                padding: kind == .saved ? Self.savedImageBytes : Self.holderBytes)
                         }
                     }
                 }

@@ -210,7 +210,14 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
             $0.registryBytes = UInt64(clamping: vertex.moved.registry)
             $0.bytesPrefetched = UInt64(clamping: vertex.moved.prefetched)
             $0.bytesServed = served(vertex.moved, of: report)
-            $0.attempts = UInt32(clamping: vertex.attempts)
+            $0.attempts = UInt32(clamping: max(vertex.attempts, vertex.starts.count))
+            $0.starts = vertex.starts.map { start in
+                .with {
+                    $0.node = start.nodeName
+                    $0.cause = start.cause?.rawValue ?? ""
+                    $0.cacheMounts = start.branches
+                }
+            }
             $0.cpuSeconds = vertex.usage?.cpuSeconds ?? 0
             $0.peakMemoryBytes = UInt64(clamping: vertex.usage?.peakBytes ?? 0)
             $0.shortOf = vertex.usage?.shortages ?? []

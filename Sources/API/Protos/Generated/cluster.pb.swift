@@ -369,6 +369,25 @@ package nonisolated struct Peerbuild_V1_Candidate: Sendable {
   package init() {}
 }
 
+/// One start of a step's process.
+package nonisolated struct Peerbuild_V1_StepStart: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var node: String = String()
+
+  /// first, node-lost, drain, node-fault, disk-full, corrupt-data, out-of-memory or rebuild.
+  package var cause: String = String()
+
+  /// For each cache mount, the branch that the step got and the reason.
+  package var cacheMounts: [String] = []
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
 package nonisolated struct Peerbuild_V1_VertexReport: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -431,6 +450,11 @@ package nonisolated struct Peerbuild_V1_VertexReport: @unchecked Sendable {
   package var shortOf: [String] {
     get {_storage._shortOf}
     set {_uniqueStorage()._shortOf = newValue}
+  }
+
+  package var starts: [Peerbuild_V1_StepStart] {
+    get {_storage._starts}
+    set {_uniqueStorage()._starts = newValue}
   }
 
   /// Bytes that were not pulled because, respectively, other local layers had them, an interrupted pull had fetched them,
@@ -1366,9 +1390,49 @@ nonisolated extension Peerbuild_V1_Candidate: SwiftProtobuf.Message, SwiftProtob
   }
 }
 
+nonisolated extension Peerbuild_V1_StepStart: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".StepStart"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}node\0\u{1}cause\0\u{3}cache_mounts\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.node) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.cause) }()
+      case 3: try { try decoder.decodeRepeatedStringField(value: &self.cacheMounts) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.node.isEmpty {
+      try visitor.visitSingularStringField(value: self.node, fieldNumber: 1)
+    }
+    if !self.cause.isEmpty {
+      try visitor.visitSingularStringField(value: self.cause, fieldNumber: 2)
+    }
+    if !self.cacheMounts.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.cacheMounts, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_StepStart, rhs: Peerbuild_V1_StepStart) -> Bool {
+    if lhs.node != rhs.node {return false}
+    if lhs.cause != rhs.cause {return false}
+    if lhs.cacheMounts != rhs.cacheMounts {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
 nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".VertexReport"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}digest\0\u{1}name\0\u{1}node\0\u{1}outcome\0\u{1}seconds\0\u{3}bytes_pulled\0\u{1}candidates\0\u{1}attempts\0\u{3}cpu_seconds\0\u{3}peak_memory_bytes\0\u{3}short_of\0\u{4}1bytes_deduplicated\0\u{3}bytes_resumed\0\u{3}bytes_left_out\0\u{3}registry_bytes\0\u{3}bytes_prefetched\0\u{3}bytes_served\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}digest\0\u{1}name\0\u{1}node\0\u{1}outcome\0\u{1}seconds\0\u{3}bytes_pulled\0\u{1}candidates\0\u{1}attempts\0\u{3}cpu_seconds\0\u{3}peak_memory_bytes\0\u{3}short_of\0\u{1}starts\0\u{4}0bytes_deduplicated\0\u{3}bytes_resumed\0\u{3}bytes_left_out\0\u{3}registry_bytes\0\u{3}bytes_prefetched\0\u{3}bytes_served\0")
 
   fileprivate class _StorageClass {
     var _digest: String = String()
@@ -1382,6 +1446,7 @@ nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftPro
     var _cpuSeconds: Double = 0
     var _peakMemoryBytes: UInt64 = 0
     var _shortOf: [String] = []
+    var _starts: [Peerbuild_V1_StepStart] = []
     var _bytesDeduplicated: UInt64 = 0
     var _bytesResumed: UInt64 = 0
     var _bytesLeftOut: UInt64 = 0
@@ -1409,6 +1474,7 @@ nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftPro
       _cpuSeconds = source._cpuSeconds
       _peakMemoryBytes = source._peakMemoryBytes
       _shortOf = source._shortOf
+      _starts = source._starts
       _bytesDeduplicated = source._bytesDeduplicated
       _bytesResumed = source._bytesResumed
       _bytesLeftOut = source._bytesLeftOut
@@ -1444,6 +1510,7 @@ nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftPro
         case 9: try { try decoder.decodeSingularDoubleField(value: &_storage._cpuSeconds) }()
         case 10: try { try decoder.decodeSingularUInt64Field(value: &_storage._peakMemoryBytes) }()
         case 11: try { try decoder.decodeRepeatedStringField(value: &_storage._shortOf) }()
+        case 12: try { try decoder.decodeRepeatedMessageField(value: &_storage._starts) }()
         case 60: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesDeduplicated) }()
         case 61: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesResumed) }()
         case 62: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesLeftOut) }()
@@ -1491,6 +1558,9 @@ nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftPro
       if !_storage._shortOf.isEmpty {
         try visitor.visitRepeatedStringField(value: _storage._shortOf, fieldNumber: 11)
       }
+      if !_storage._starts.isEmpty {
+        try visitor.visitRepeatedMessageField(value: _storage._starts, fieldNumber: 12)
+      }
       if _storage._bytesDeduplicated != 0 {
         try visitor.visitSingularUInt64Field(value: _storage._bytesDeduplicated, fieldNumber: 60)
       }
@@ -1529,6 +1599,7 @@ nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftPro
         if _storage._cpuSeconds != rhs_storage._cpuSeconds {return false}
         if _storage._peakMemoryBytes != rhs_storage._peakMemoryBytes {return false}
         if _storage._shortOf != rhs_storage._shortOf {return false}
+        if _storage._starts != rhs_storage._starts {return false}
         if _storage._bytesDeduplicated != rhs_storage._bytesDeduplicated {return false}
         if _storage._bytesResumed != rhs_storage._bytesResumed {return false}
         if _storage._bytesLeftOut != rhs_storage._bytesLeftOut {return false}

@@ -138,6 +138,8 @@ package struct BuildReport: Sendable, Hashable {
         package var candidates: [Candidate] = []
         /// The number of placements; more than 1 if an executor was lost.
         package var attempts = 1
+        /// The starts of its process, oldest first.
+        package var starts: [StepStart] = []
         /// The time from when its inputs were ready until it first started.
         package var queuedSeconds: Double?
         /// The sum over the runs of its container; nil for other operations, and for cache hits.

@@ -34,12 +34,11 @@ package struct OperationContext: Sendable {
     package var secretUse = SecretUse()
     /// The sources to which its clients have proved their access; an ancestor's cache mount may derive from these.
     package var provenSources: Set<SourceID> = []
-    /// Returns whether the operation's inputs derive from a step that wrote to the cache mount with an id in a scope.
-    package var dependsOnCacheMount: @Sendable (_ id: String, _ scope: CacheScope) -> Bool = { _, _ in false }
-    /// Receives each node whose writes to a cache mount the operation could not get.
-    package var lacksCacheMountWrites: @Sendable (PeerID) -> Void = { _ in }
-    /// Returns the nodes on which the steps before this one wrote to a cache mount, with the Unix nanosecond of the last.
-    package var cacheMountWriters: @Sendable (_ id: String, CacheScope) -> [PeerID: Int64] = { _, _ in [:] }
+    package var mountRequirements = MountRequirements()
+    /// Called when a step has its cache mounts, before its process starts; an error fails the step.
+    ///
+    /// `branches` is as in `StepStart`.
+    package var willStart: @Sendable (_ writes: [MountWrite], _ branches: [String]) throws -> Void = { _, _ in }
 
     package init(
         session: (any StepSession)? = nil, build: BuildIdentity? = nil,

@@ -292,7 +292,7 @@ final class Build: BuildHandle {
         try await metadata.addVerificationData(for: query, to: &resolved, session: session)
         let sources = try await metadata.remoteSources(of: resolved, session)
         let origins = try await metadata.origins(of: resolved, session)
-        guard !sources.isEmpty || !origins.runs.isEmpty else { return resolved }
+        guard !sources.isEmpty || !origins.isEmpty else { return resolved }
         let name = "\(source.identifier) \(resolved.digest?.hex ?? resolved.commit?.object ?? "")"
         var proofs = sources.compactMap(\.proof)
         if !sources.isEmpty, let image = source.imageName {

@@ -82,7 +82,9 @@ extension Lineage {
             guard (runs[index].id > Run.remote ? runs[index].id : created ?? 0) >= generation else { return nil }
             runs[index].generation = generation
         }
-        return Lineage(runs)
+        var current = self
+        current.replaceRuns(with: runs)
+        return current
     }
 }
 

@@ -13,20 +13,18 @@ internal import Tasks
 
 /// Replicates the results that only a build's coordinator has to another node: the shell of `CheckpointPolicy`.
 final class CheckpointReplicator: Sendable {
-    private let build: Digest
+    private let build: BuildID
     private let store: RecordStore
     private let dialer: any PeerDialer
     private let jobs: TaskRegistry
     private let mounts: ClusterMounts
-    /// The ids of the cache mounts that the build's steps have used on this node.
-    private let usedMounts = Mutex<[CacheScope: Set<String>]>([:])
     private let results = Mutex(CheckpointPolicy())
     /// The completion of the last checkpoint, and the time until which a step waits for it.
     private let last = Mutex<(end: Promise<Void>, until: ContinuousClock.Instant)?>(nil)
 
     /// Creates a replicator for the build with this reference.
     init(build: String, stores: NodeStores, mounts: ClusterMounts, dialer: any PeerDialer, jobs: TaskRegistry) {
-        self.build = Digest.of(build.utf8)
+        self.build = BuildID(build)
         store = stores.records
         self.dialer = dialer
         self.jobs = jobs
@@ -35,9 +33,9 @@ final class CheckpointReplicator: Sendable {
 
     /// Runs a step of the build on this node, after earlier results are replicated or that has timed out.
     ///
-    /// The step's result will be recorded under `key`; `mountIDs` are the ids of its cache mounts.
+    /// The step's result will be recorded under `key`.
     func running(
-        _ key: CacheKey, mountIDs: [String], in scope: CacheScope, _ step: () async throws -> StepRequest.Outcome
+        _ key: CacheKey, _ step: () async throws -> StepRequest.Outcome
     ) async throws -> StepRequest.Outcome {
         var made: (key: CacheKey, seconds: Double)?
         begin(results.withLock { $0.placed() })
@@ -46,7 +44,6 @@ final class CheckpointReplicator: Sendable {
             _ = try await withTimeout(until - .now) { try await end.value }
         }
         let outcome = try await step()
-        usedMounts.withLock { $0[scope, default: []].formUnion(mountIDs) }
         if case .finished(_, merged: false, _, let seconds) = outcome { made = (key, seconds) }
         return outcome
     }
@@ -63,11 +60,10 @@ final class CheckpointReplicator: Sendable {
 
     /// Replicates a batch, and returns whether one node has stored all of it.
     private func replicate(_ batch: CheckpointPolicy.Batch) async -> Bool {
-        // Mounts come first: a result that survived its cache mount writes would keep its step from repeating them.
+        // Mounts come first: the step of a result that survives without its writes has to run again anyway.
         let mountReplicator = MountReplicator(mounts)
-        await mountReplicator.runPass(only: usedMounts.withLock(\.self))
-        guard await mountReplicator.remaining == 0 else { return false }
+        await mountReplicator.runPass(for: build)
         return await ReplicationClient.checkpoint(
-            batch.keys, of: build, bytesMax: batch.bytesMax, from: store, dialer: dialer)
+            batch.keys, of: Digest.of(build.rawValue.utf8), bytesMax: batch.bytesMax, from: store, dialer: dialer)
     }
 }

@@ -17,6 +17,7 @@ internal import Scheduler
 internal import Solver
 internal import Synchronization
 package import Tasks
+internal import Telemetry
 internal import Worker
 
 /// Places a vertex and runs it there, on this node or a peer.
@@ -39,6 +40,10 @@ package final class Dispatcher: Sendable {
         var antiAffinity: Set<String> = []
         /// See `PlacementRequest.mountHolders`.
         var mountHolders: [[PeerID]] = []
+        /// The runs whose writes to cache mounts the step requires.
+        var mountWriters: [Lineage.Run] = []
+        /// The starts of the step's process for its builds.
+        var starts = StepStarts()
         /// The label constraints of each build that shares it.
         var buildLabels: [[LabelConstraint]] = []
         /// The limits of its cache scope.
@@ -74,6 +79,8 @@ package final class Dispatcher: Sendable {
         case requeued(for: PeerID)
         /// As in `StepRequest.Outcome`.
         case rejected(NodeCapabilities)
+        /// The step has not started, and only that node has the writes to its cache mounts.
+        case mountsAt(PeerID)
     }
 
     let scheduler: SchedulerShell
@@ -175,9 +182,14 @@ package final class Dispatcher: Sendable {
         while let decision = await place(moves.request, avoiding: antiAffinity, reported) {
             await work.placed(decision.node)
             report(decision, of: work)
+            if moves.isWithMounts, decision.node == moves.request.assignment.node {
+                work.broadcaster.status(
+                    .done("moving to node \(dialer.name(of: decision.node)), which has the step's cache mounts"))
+            }
             work.step.excludedNodes = moves.placed(on: decision.node)
             if decision.isPinned { work.step.excludedNodes = nil }
             work.step.constraints = decision.constraints
+            work.step.mountRequirements.mayMove = !moves.isWithMounts && constraints.coordinator == nil
             work.step.estimate?.segmentSeconds = decision.segmentSeconds
             work.step.estimate?.resultBytes = decision.resultBytes
             let attempt = await execute(work, on: decision.node)
@@ -186,6 +198,7 @@ package final class Dispatcher: Sendable {
             let free: PeerID
             switch attempt {
             case .ended(let outcome):
+                if let cause = outcome.restartCause { work.starts.interrupted(by: cause) }
                 if case .lost = outcome, recoveries < Self.recoveriesMax, await waitForRecovery(decision, work) {
                     recoveries += 1
                     continue
@@ -196,16 +209,22 @@ package final class Dispatcher: Sendable {
                 return await explaining(outcome, of: work, wanted: constraints, reported)
             case .rejected(let capabilities):
                 guard !Task.isCancelled else { return .lost(work.id, on: decision.node) }
+                work.starts.interrupted(by: .nodeFault)
                 // A node that rejects the vertex twice does so for a reason that its capabilities do not show.
                 if reported.updateValue(capabilities, forKey: decision.node) != nil { moves.exclude(decision.node) }
                 let line = "node \(dialer.name(of: decision.node)) does not meet the step's requirements: rescheduling"
                 work.broadcaster.status(.done(line))
+                continue
+            case .mountsAt(let node):
+                guard !Task.isCancelled, !moves.isWithMounts else { return .lost(work.id, on: decision.node) }
+                moves.followMounts(to: node)
                 continue
             case .requeued(let node): free = node
             }
             if free == decision.node {
                 guard !Task.isCancelled, moves.evicted(from: free) else { return .lost(work.id, on: free) }
                 antiAffinity.append(free)
+                work.starts.interrupted(by: .drain)
                 let line = "node \(dialer.name(of: free)) is draining: restarting the step on another node"
                 work.broadcaster.status(.done(line))
                 continue
@@ -264,7 +283,7 @@ package final class Dispatcher: Sendable {
 
     private func execute(_ work: Work, on node: PeerID) async -> Attempt {
         // Computed as late as possible; later results are announced to the node as they appear.
-        let execution = work.step.attempt(prefetching: await work.prefetch())
+        let execution = work.step.attempt(prefetching: await work.prefetch(), after: work.starts.count)
         var lost: PeerID?
         defer { for crashes in work.crashes { crashes.ended(work.assignment.key, lost: lost) } }
         do {
@@ -291,9 +310,8 @@ package final class Dispatcher: Sendable {
         guard let checkpoints = work.checkpoints else {
             return try await executor.executeInSpan(execution, observer(of: work))
         }
-        let mountIDs = work.vertex.operation.cacheMounts.map(\.id)
         let key = (work.step.keyInBuild ?? work.assignment.key).scoped(work.step.build.scope)
-        return try await checkpoints.running(key, mountIDs: mountIDs, in: work.step.build.scope) {
+        return try await checkpoints.running(key) {
             try await executor.executeInSpan(execution, observer(of: work))
         }
     }
@@ -309,6 +327,10 @@ package final class Dispatcher: Sendable {
         case .inputLost(let index): return .ended(.inputLost(work.id, input: index))
         case .requeued(let free): return .requeued(for: free)
         case .rejected(let capabilities): return .rejected(capabilities)
+        case .blocked(.elsewhere(let holder)): return .mountsAt(holder)
+        case .blocked(.missing(let writes)):
+            let runs = work.mountWriters.filter { $0.mountWrites.contains(where: writes.contains) }
+            return .ended(.mountWritesMissing(work.id, runs))
         case .finished(let record, let merged, let moved, let seconds):
             if !merged {
                 await work.timed(seconds)
@@ -341,13 +363,31 @@ package final class Dispatcher: Sendable {
                 broadcaster.begin()
             }, log: { broadcaster.log($0, $1) },
             progress: { broadcaster.status($0) },
-            attemptBegan: { [crashes = work.crashes, key = work.assignment.key] node, name in
-                for build in crashes { build.began(key, on: node, named: name) }
+            attemptBegan: {
+                [crashes = work.crashes, key = work.assignment.key, starts = work.starts, executor] reported in
+                for build in crashes { build.began(key, on: reported.node, named: reported.nodeName) }
+                var start = reported
+                let cause = starts.started(reporting: reported.cause)
+                start.cause = cause
+                executor.records.meters.update { $0.stepStarts[cause.rawValue, default: 0] += 1 }
+                broadcaster.updateReport { $0.starts.append(start) }
             },
             measured: { [runs = work.runs] run in
                 runs.add(run)
                 broadcaster.updateReport { $0.usage = run.adding($0.usage) }
             })
+    }
+}
+
+extension SolverEvent {
+    /// The cause of the next start, if the step has one after this outcome of a placement.
+    fileprivate var restartCause: StepStart.Cause? {
+        switch self {
+        case .lost: .nodeLost
+        case .refused(_, let refusal): refusal.failure.cause == .node(.disk) ? .diskFull : .nodeFault
+        case .failed(_, let failure) where failure.oomKill != nil: .outOfMemory
+        default: nil
+        }
     }
 }
 

@@ -1,3 +1,4 @@
+internal import CacheMap
 internal import ClusterCache
 package import ClusterModel
 internal import Execution
@@ -49,8 +50,8 @@ extension SolverShell {
         let isCurrent = Promise<Bool>()
         /// Whether it has steps that replace their cached results.
         var refreshes = false
-        /// Whether a step has missed writes to a cache mount; other results from the bucket would fail in the same way.
-        var hasLostWrites = false
+        /// The runs whose writes to cache mounts a step has missed, and that the build therefore replaces, by key.
+        var lostWriters: [CacheKey: Lineage.Run] = [:]
         /// The steps for which the client has asked to ignore the cache.
         var uncachedSteps: Set<Digest> = []
         /// The nodes that crashed while they ran its steps.

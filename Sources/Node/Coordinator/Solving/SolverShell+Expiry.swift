@@ -23,16 +23,21 @@ extension SolverShell {
         let runs = solver.expiredRuns(in: lineage, created: created, for: id, key: key)
         for build in solver.builds(of: id) {
             for run in runs {
-                let generation = min(max(run.id, run.generation), .max - 1) + 1
                 let known = expiredKeys[build]?[run.key] ?? 0
-                expiredKeys[build, default: [:]][run.key] = max(known, generation)
+                expiredKeys[build, default: [:]][run.key] = max(known, run.nextGeneration)
             }
         }
         return !runs.isEmpty
     }
 
-    /// Returns the generation that replaces the expired runs of a vertex's key; nil if its builds have seen none.
+    /// Returns the generation that replaces the expired runs or lost writers of a vertex's key; nil if its builds have seen none.
     func generation(replacing key: CacheKey, of id: VertexID) -> Int64? {
-        solver.builds(of: id).compactMap { expiredKeys[$0]?[key] }.max()
+        solver.builds(of: id).flatMap { [expiredKeys[$0]?[key], clients[$0]?.lostWriters[key]?.nextGeneration] }
+            .compactMap(\.self).max()
     }
+}
+
+extension Lineage.Run {
+    /// The generation of its replacement.
+    var nextGeneration: Int64 { min(max(id, generation), .max - 1) + 1 }
 }

@@ -27,15 +27,13 @@ extension SolverShell {
     }
 
     private func admits(_ record: FoundRecord, for id: VertexID) -> Bool {
-        if record.result.holders == [.bucket], !record.result.lineage.cacheMountMarkers.isEmpty,
-            owners(of: id).contains(where: \.1.hasLostWrites)
-        {
-            return false
-        }
-        return !hasExpired(record, for: id) && AssumedRuns(of: record, for: id, in: solver) != nil
+        !hasExpired(record, for: id) && !hasLostWriters(record.lineage, for: id)
+            && AssumedRuns(of: record, for: id, in: solver) != nil
     }
 
-    private func admits(_ runs: Lineage, for id: VertexID) -> Bool { AssumedRuns(of: runs, for: id, in: solver) != nil }
+    private func admits(_ runs: Lineage, for id: VertexID) -> Bool {
+        !hasLostWriters(runs, for: id) && AssumedRuns(of: runs, for: id, in: solver) != nil
+    }
 
     func lookUp(_ id: VertexID, _ key: CacheKey) async {
         guard let (scope, isSecret) = solver.access(of: id) else { return }

@@ -36,7 +36,7 @@ extension SolverShell {
             if solver.vertex(id) != nil { remoteSources[id, default: []] += identity.remoteSources }
             if let pinned = identity.pinnedIdentifier { pinnedIdentifiers[id, default: [:]][identity.key] = pinned }
             if identity.isSecret { handle(.secretSourceFound(id)) }
-            if !identity.origins.runs.isEmpty { imageOrigins[id] = identity.origins }
+            if !identity.origins.isEmpty { imageOrigins[id] = identity.origins }
             handle(.sourceIdentified(id, identity.key, result: identity.result))
         } catch {
             // A cancelled job reports nothing: the solver has dropped the vertex, or placed it anew.

@@ -13,10 +13,28 @@ internal import OCI
 internal import Provenance
 internal import Scheduler
 internal import Solver
+internal import Tasks
 
 extension SolverShell {
     /// Dispatches a vertex for all builds that share it, and passes the outcome to the solver.
     func run(_ assignment: Assignment) async {
+        let id = assignment.vertex
+        guard solver.vertex(id)?.operation.cacheMounts.isEmpty == false else { return await dispatch(assignment) }
+        guard (try? await waitForExclusiveWriters(of: id)) != nil, !Task.isCancelled else { return }
+        let end = Promise<Void>()
+        mountSteps[id] = end
+        defer {
+            // A cancelled run may end after the next one has begun.
+            if mountSteps[id] === end { mountSteps[id] = nil }
+            end.fulfil(())
+        }
+        let writers = solver.mountWriters(of: id)
+        guard !writers.unnamed.isEmpty else { return await dispatch(assignment, after: writers) }
+        replaceWriters(writers.unnamed, of: id)
+        handle(.mountWritesMissing(id, writers.unnamed))
+    }
+
+    private func dispatch(_ assignment: Assignment, after writers: MountWriters = MountWriters()) async {
         let id = assignment.vertex
         guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
         let resolver = sources.serving(client.identity)
@@ -49,11 +67,15 @@ extension SolverShell {
             parallelism: (widest.identity.id, widest.limits.stepsMax), broadcaster: broadcaster(of: id),
             segment: assignment.rest.compactMap { solver.vertex($0)?.name },
             prefetch: { await self.secondaryReads(of: assignment.rest.dropFirst()) })
-        let segment = [vertex] + assignment.rest.compactMap { solver.vertex($0) }
-        for mount in Set(segment.flatMap(\.operation.cacheMounts).map(\.id)) {
-            work.mountHolders.append(
-                await records.publishers(of: ClusterMounts.placementKey(of: mount, in: build.scope)))
+        if assignment.node == nil {
+            let segment = [vertex] + assignment.rest.compactMap { solver.vertex($0) }
+            let ids = Set(segment.flatMap(\.operation.cacheMounts).map(\.id)).sorted()
+            work.mountHolders = await mounts?.preferredNodes(ofMounts: ids, for: build) ?? []
         }
+        work.mountWriters = writers.required
+        work.step.mountRequirements = writers.requirements
+        work.starts = starts[id] ?? StepStarts()
+        starts[id] = work.starts
         work.buildLabels = sharers.map(\.limits.labels)
         work.scopeLimits = client.limits.scope
         work.crashes = sharers.map(\.crashes)
@@ -94,6 +116,7 @@ extension SolverShell {
         case .failed(_, var failure):
             failure.inputs = assignment.inputs
             outcome = .failed(id, failure)
+        case .mountWritesMissing(_, let runs): replaceWriters(runs, of: id)
         case .lost(_, let node):
             logger.warning(
                 "a step lost its node; rescheduling it",

@@ -1,5 +1,6 @@
 package import Authorization
 package import CacheMap
+package import CacheMounts
 package import Cluster
 package import ClusterCache
 package import ClusterModel
@@ -33,6 +34,10 @@ package actor SolverShell: NodeComponent, ResultUser {
     var pinnedIdentifiers: [VertexID: [CacheKey: String]] = [:]
     /// For each build, the keys whose results had expired, with the generation of their replacements.
     var expiredKeys: [BuildID: [CacheKey: Int64]] = [:]
+    /// The live vertices whose steps have cache mounts and are dispatched; each promise is fulfilled at the outcome.
+    var mountSteps: [VertexID: Promise<Void>] = [:]
+    /// The starts of the processes of live vertices.
+    var starts: [VertexID: StepStarts] = [:]
     /// The invalidations of refreshed steps, which are published together when a build with such steps ends.
     var unpublished: [Invalidation] = []
     /// The origins of the live sources that are saved images.
@@ -49,6 +54,7 @@ package actor SolverShell: NodeComponent, ResultUser {
     let dispatcher: Dispatcher
     let leases: LeaseRenewal
     let policies: ScopePolicies
+    let mounts: ClusterMounts?
     /// Lists this shell while it has builds; nil for a dry run, which keeps no results.
     private let users: ResultUsers?
     var isRenewingLeases = false
@@ -60,7 +66,7 @@ package actor SolverShell: NodeComponent, ResultUser {
 
     package init(
         dispatcher: Dispatcher, sources: any SourceResolver, leases: LeaseRenewal, users: ResultUsers?,
-        policies: ScopePolicies = ScopePolicies(), dryRunOf build: BuildID? = nil
+        policies: ScopePolicies = ScopePolicies(), mounts: ClusterMounts? = nil, dryRunOf build: BuildID? = nil
     ) {
         dryRun = build.map { DryRun(build: $0) }
         (records, layers) = (dispatcher.executor.records, dispatcher.executor.layers)
@@ -69,6 +75,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         self.leases = leases
         self.users = users
         self.policies = policies
+        self.mounts = mounts
     }
 
     /// The numbers of live vertices and builds; both 0 when no build runs.
@@ -112,6 +119,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         if clients.isEmpty { users?.remove(self) }
         broadcasters = broadcasters.filter { solver.vertex($0.key) != nil }
         imageOrigins = imageOrigins.filter { solver.vertex($0.key) != nil }
+        starts = starts.filter { solver.vertex($0.key) != nil }
         offers = offers.filter { solver.vertex($0.key) != nil }
         pinnedIdentifiers = pinnedIdentifiers.filter { solver.vertex($0.key) != nil }
         remoteSources = remoteSources.filter { solver.vertex($0.key) != nil }
@@ -201,12 +209,7 @@ package actor SolverShell: NodeComponent, ResultUser {
     }
 
     /// Applies new invalidations to the running builds.
-    package func invalidated(_ invalidations: [Invalidation]) {
-        if invalidations.contains(where: \.isClusterLocal) {
-            for build in Array(clients.keys) { clients[build]?.hasLostWrites = true }
-        }
-        handle(.invalidated(invalidations))
-    }
+    package func invalidated(_ invalidations: [Invalidation]) { handle(.invalidated(invalidations)) }
 
     /// Keeps later builds from sharing the results of running ones, which `cache revoke` may have selected.
     package func resultsRevoked() { handle(.resultsRevoked) }
@@ -269,7 +272,10 @@ package actor SolverShell: NodeComponent, ResultUser {
         case .joined(let id, let build):
             if let client = clients[build] { broadcasters[id]?.join(client.progress) }
         case .follows(let id, let duplicate): broadcaster(of: duplicate).relay(to: broadcaster(of: id))
-        case .vertexFailed(let id, let failure): broadcaster(of: id).complete(isCached: false, error: failure.message)
+        case .vertexFailed(let id, let failure):
+            // A later build that joins the vertex starts it anew.
+            starts[id] = nil
+            broadcaster(of: id).complete(isCached: false, error: failure.message)
         case .fulfilled(let build, let edge, let tree, let isLazy):
             noteReceived(edge.vertex, by: build)
             for request in [Request(edge: edge, isLazy: true), Request(edge: edge, isLazy: isLazy)] {

@@ -320,12 +320,12 @@ package struct NodeConfiguration: Sendable {
                 \.worker.requiresProxyNetwork, .boolean, .flag("proxy-network"), key: "proxyNetwork",
                 help: "Let steps reach the network only through the recording proxy"),
             Setting(
-                \.mounts.local,
-                .list(
-                    .string("id", "a cache mount ID, with * only at its end") {
-                        !$0.isEmpty && !$0.dropLast().contains("*")
-                    }), .flag("local-cache-mount"), key: "cluster.local-cache-mounts",
+                \.mounts.local, .cacheMountIDs, .flag("local-cache-mount"), key: "cluster.local-cache-mounts",
                 help: "Do not share this cache mount with other nodes; a trailing * is a wildcard"),
+            Setting(
+                \.mounts.singleBranch, .cacheMountIDs, .flag("single-branch-cache-mount"),
+                key: "cluster.single-branch-cache-mounts",
+                help: "Let one step at a time use this cache mount in the whole cluster; a trailing * is a wildcard"),
         ]
     }
 
@@ -492,5 +492,11 @@ package enum HTTPListenAddress: Sendable, Hashable {
         case .fixed(let address): address
         case .off: nil
         }
+    }
+}
+
+extension SettingType<[String]> {
+    fileprivate static var cacheMountIDs: Self {
+        .list(.string("id", "a cache mount ID, with * only at its end") { !$0.isEmpty && !$0.dropLast().contains("*") })
     }
 }

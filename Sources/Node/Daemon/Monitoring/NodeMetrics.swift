@@ -150,6 +150,10 @@ struct NodeMetrics: Sendable {
             "peerbuild_executions_saved_total",
             "Steps of this node's builds that were cache hits or shared with another build.",
             by: "reason", ["cached": meters.stepsSavedByCache, "shared": meters.stepsSavedByDeduplication])
+        let starts = StepStart.Cause.allCases.map { ($0.rawValue, meters.stepStarts[$0.rawValue] ?? 0) }
+        text.add(
+            "peerbuild_step_starts_total", "Starts of the processes of this node's builds.", by: "cause",
+            Dictionary(uniqueKeysWithValues: starts))
         text.add(
             "peerbuild_cache_answers_total", "Cache lookups by result: local hit, peer hit or miss.", by: "answer",
             ["local": meters.localCacheHits, "peer": meters.peerCacheHits, "miss": meters.cacheMisses])

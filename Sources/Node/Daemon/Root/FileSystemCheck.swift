@@ -80,14 +80,7 @@ struct FileSystemCheck {
     // MARK: The file system
 
     private var fileSystem: String {
-        let resolved = realpath(root, nil)
-        defer { free(resolved) }
-        let path = resolved.map { String(cString: $0) } ?? root
-        let mounts = ((try? MountTable.entries()) ?? []).filter {
-            $0.mountPoint == "/" || (path + "/").hasPrefix($0.mountPoint + "/")
-        }
-        // The deepest mount wins, and of two at one mount point the later one.
-        let type = mounts.reversed().max { $0.mountPoint.utf8.count < $1.mountPoint.utf8.count }?.fileSystemType
+        let type = MountTable.fileSystemType(of: root)
         return type == "overlay" ? "overlay (a container's root file system)" : type ?? "its file system"
     }
 

@@ -29,8 +29,8 @@ final class SharedRun: Sendable {
         var logs: [(stream: Int, bytes: [UInt8])] = []
         /// The latest status of each progress id.
         var statuses: [ProgressStatus] = []
-        /// The nodes on which the step's process has started, with their names.
-        var attempts: [PeerID: String] = [:]
+        /// The starts of the step's process; `StepAttempts` bounds them.
+        var attempts: [StepStart] = []
     }
 
     private let outcome = Promise<StepRequest.Outcome>()
@@ -70,9 +70,7 @@ final class SharedRun: Sendable {
                     state.statuses.append(status)
                 }) { $0.progress(status) }
             },
-            attemptBegan: { [self] node, name in
-                broadcast({ $0.attempts[node] = name }) { $0.attemptBegan(node, name) }
-            },
+            attemptBegan: { [self] start in broadcast({ $0.attempts.append(start) }) { $0.attemptBegan(start) } },
             measured: { [self] usage in broadcast({ _ in }) { $0.measured(usage) } })
     }
 
@@ -105,9 +103,7 @@ final class SharedRun: Sendable {
             for status in state.statuses {
                 follower.observer.progress(status)
             }
-            for (node, name) in state.attempts.sorted(by: { $0.key < $1.key }) {
-                follower.observer.attemptBegan(node, name)
-            }
+            for start in state.attempts { follower.observer.attemptBegan(start) }
             for log in state.logs { follower.observer.log(log.stream, log.bytes) }
             state.followers.append((number, follower))
             return number

@@ -40,6 +40,7 @@ extension Executor {
                 request.estimate?.memoryBytes = min(execution.estimate?.memoryBytes ?? 0, bytes - bytes / 16)
             }
             if let value = try await attempt(request, isRetry: false, execution, observer, body) { return value }
+            execution.starts.interrupted(by: .outOfMemory)
             request.isExclusive = !request.account.isUntrusted
             guard let value = try await attempt(request, isRetry: true, execution, observer, body) else {
                 preconditionFailure("\(execution.name) was to run a third time")

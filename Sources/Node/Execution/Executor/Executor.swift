@@ -97,7 +97,7 @@ package struct Executor: Sendable {
             case .finished(_, let merged, _, _): label = merged ? "shared" : "ran"
             case .failed(let cause): (label, failure) = ("failed", cause.message)
             case .inputLost: label = "input lost"
-            case .requeued, .rejected: label = "moved"
+            case .requeued, .rejected, .blocked: label = "moved"
             }
             span.attributes["peerbuild.outcome"] = label
             return outcome
@@ -183,7 +183,7 @@ package struct Executor: Sendable {
                 // The step would fail again, and its output has already been streamed.
                 jobs.start { await claim.finish(.failed(failure)) }
                 return .failed(failure)
-            case .finished, .failed, .inputLost, .requeued, .rejected, nil: return nil
+            case .finished, .failed, .inputLost, .requeued, .rejected, .blocked, nil: return nil
             }
         } catch {
             guard Task.isCancelled else { return nil }
@@ -234,6 +234,8 @@ package struct Executor: Sendable {
                     return try await run(execution, in: held, observer, stats)
                 } catch let requeue as WaitingSteps.Requeued {
                     return .requeued(for: requeue.node)
+                } catch let error as CacheMountError {
+                    return .blocked(error)
                 } catch let full as Slots.Full {
                     let text =
                         "the node's queue is full for this scope (\(full.waiting) steps wait); add nodes, or build later"
@@ -302,14 +304,8 @@ package struct Executor: Sendable {
         let scope = execution.build.scope
         var lineage = execution.lineage
         lineage.add(execution.secretUse.received)
-        for mount in execution.operation.exec.mounts where mount.mountType == .cache && !mount.readonly {
-            let written = Lineage.marker(ofCacheMount: mount.cacheOpt.id, in: scope)
-            for marker in [written, Lineage.marker(ofWriteTo: written, on: dialer.selfID, endedAt: now)] {
-                let newest = records.invalidations.table.newest(of: marker, in: scope)
-                lineage.mark(marker, generation: max(newest?.generation ?? 0, execution.revocationGeneration))
-            }
-        }
-        if let run = execution.operation.run(of: key, generation: execution.generation, endedAt: now) {
+        if var run = execution.operation.run(of: key, generation: execution.generation, endedAt: now) {
+            run.mountWrites = execution.starts.writes
             lineage[key] = run
             lineage.markOrigin(execution.build, at: now, after: execution.revocationGeneration)
         }

@@ -7,6 +7,7 @@ package import LLB
 package import Scheduler
 package import Solver
 internal import Synchronization
+package import Worker
 
 /// A request to run one vertex.
 package struct StepRequest: Sendable {
@@ -67,6 +68,9 @@ package struct StepRequest: Sendable {
     package var constraints = PlacementConstraints()
     /// See `OperationContext.secretUse`; each run has its own.
     var secretUse = SecretUse()
+    package var mountRequirements = MountRequirements()
+    /// The starts of its process so far; the executor continues the count.
+    package var starts = StepStarts()
     /// The image export that will have the step's layer; nil if none is known.
     package var export: ExpectedExport?
 
@@ -99,8 +103,9 @@ package struct StepRequest: Sendable {
     }
 
     /// Returns the request for one placement, which shares no failed mounts with earlier ones.
-    package func attempt(prefetching prefetch: [SnapshotSelection]) -> StepRequest {
+    package func attempt(prefetching prefetch: [SnapshotSelection], after starts: Int) -> StepRequest {
         var attempt = self
+        attempt.starts = StepStarts(count: starts)
         attempt.prefetch = prefetch
         if failedMounts != nil { attempt.failedMounts = FailedStepMounts() }
         return attempt
@@ -113,7 +118,7 @@ package struct StepRequest: Sendable {
         var log: @Sendable (_ stream: Int, _ bytes: [UInt8]) -> Void
         var progress: OperationContext.Progress
         /// Called each time the step's process starts on a node (`StepAttempt`).
-        var attemptBegan: @Sendable (_ node: PeerID, _ name: String) -> Void
+        var attemptBegan: @Sendable (StepStart) -> Void
         /// Called after each run of the step's container, before the outcome.
         var measured: @Sendable (StepUsage) -> Void
 
@@ -121,7 +126,7 @@ package struct StepRequest: Sendable {
             started: @escaping @Sendable () -> Void,
             log: @escaping @Sendable (_ stream: Int, _ bytes: [UInt8]) -> Void,
             progress: @escaping OperationContext.Progress,
-            attemptBegan: @escaping @Sendable (_ node: PeerID, _ name: String) -> Void = { _, _ in },
+            attemptBegan: @escaping @Sendable (StepStart) -> Void = { _ in },
             measured: @escaping @Sendable (StepUsage) -> Void = { _ in }
         ) {
             self.started = started
@@ -144,14 +149,58 @@ package struct StepRequest: Sendable {
         case requeued(for: PeerID)
         /// The node does not satisfy the constraints, or lost its step network during the run; it has these capabilities.
         case rejected(NodeCapabilities)
+        /// The step did not start, because its cache mounts lack the writes of earlier steps.
+        case blocked(CacheMountError)
 
         /// The snapshots that the coordinator may fetch: results, or the mounts of a failed step.
         var trees: [LayerChain] {
             switch self {
             case .finished(let record, _, _, _): record.result.outputs.compactMap(\.self)
             case .failed(let failure): failure.left.compactMap { $0?.chain }
-            case .inputLost, .requeued, .rejected: []
+            case .inputLost, .requeued, .rejected, .blocked: []
             }
+        }
+    }
+}
+
+extension StepRequest {
+    /// Returns the context for a run on a node, without its disk limit and CPU counter.
+    package func context(on node: PeerID, named name: String, _ observer: Observer) -> OperationContext {
+        var context = OperationContext(session: session, build: build, log: observer.log, progress: observer.progress)
+        context.ignoresCache = refreshes
+        context.secretUse = secretUse
+        context.provenSources = provenSources
+        context.resetMounts = resetMounts
+        context.mountRequirements = mountRequirements
+        context.onFailure = failedMounts?.handler
+        context.willStart = { [starts] writes, branches in
+            let cause = try starts.start(writing: writes)
+            observer.attemptBegan(StepStart(node: node, nodeName: name, cause: cause, branches: branches))
+        }
+        return context
+    }
+}
+
+/// The `StepAttempts` of one step, at its coordinator or its executor.
+package final class StepStarts: Sendable {
+    private let state: Mutex<(attempts: StepAttempts, writes: [MountWrite])>
+
+    package init(count: Int = 0) { state = Mutex((StepAttempts(count: count), [])) }
+
+    package var count: Int { state.withLock(\.attempts.count) }
+    /// The writes to cache mounts of the last start on this node.
+    var writes: [MountWrite] { state.withLock(\.writes) }
+
+    package func interrupted(by cause: StepStart.Cause) { state.withLock { $0.attempts.interrupted(by: cause) } }
+
+    package func started(reporting cause: StepStart.Cause?) -> StepStart.Cause {
+        state.withLock { $0.attempts.started(reporting: cause) }
+    }
+
+    fileprivate func start(writing writes: [MountWrite]) throws -> StepStart.Cause? {
+        try state.withLock { state in
+            state.writes = writes
+            return try state.attempts.start()
         }
     }
 }

@@ -14,7 +14,6 @@ package import OCI
 package import Scheduler
 internal import Snapshots
 package import Solver
-internal import Synchronization
 package import Tasks
 package import Worker
 
@@ -104,7 +103,12 @@ package struct WorkerStepRunner: StepRunner {
             return try await fetcher.charging(execution.build.scope) {
                 try DiskWrite.requireRoom(for: 0)
                 return try await CorruptDataError.retrying { _ in
-                    try await disk.retryingOnDiskFull(observer.progress, for: attempt)
+                    try await disk.retryingOnDiskFull(observer.progress) {
+                        do { return try await attempt() } catch {
+                            execution.starts.interrupted(by: error is CorruptDataError ? .corruptData : .diskFull)
+                            throw error
+                        }
+                    }
                 }
             }
         } catch let error as CancellationError {
@@ -209,16 +213,7 @@ package struct WorkerStepRunner: StepRunner {
     private func operate(
         _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
     ) async throws -> [LayerChain?] {
-        var context = OperationContext(
-            session: execution.session, build: execution.build, log: observer.log,
-            progress: observer.progress)
-        context.ignoresCache = execution.refreshes
-        (context.secretUse, context.provenSources) = (execution.secretUse, execution.provenSources)
-        context.dependsOnCacheMount = { [lineage = execution.lineage] id, scope in
-            lineage[Lineage.marker(ofCacheMount: id, in: scope)] != nil
-        }
-        context.resetMounts = execution.resetMounts
-        context.onFailure = execution.failedMounts?.handler
+        var context = execution.context(on: dialer.selfID, named: dialer.name(of: dialer.selfID), observer)
         context.diskLimit = await disk.stepLimit
         context.reportCPUTime = usage.cpuCounter(of: execution.build.scope)
         let inputs = execution.inputs.map(\.chain)
@@ -226,34 +221,9 @@ package struct WorkerStepRunner: StepRunner {
         switch operation.op {
         case .exec(let exec):
             try await requireSelfTest(forContainer: true, observer)
-            observer.attemptBegan(dialer.selfID, dialer.name(of: dialer.selfID))
-            await revokeWriters(of: execution, because: "that a revocation has emptied", log: observer.log) {
-                $0.generation < records.invalidations.table.revocationGeneration(in: $2)
-            }
-            context.cacheMountWriters = { [lineage = execution.lineage] id, scope in
-                let marker = Lineage.marker(ofCacheMount: id, in: scope)
-                return Dictionary(
-                    lineage.cacheMountWrites.filter { $0.mount == marker }.map { ($0.node, $0.time) },
-                    uniquingKeysWith: max)
-            }
-            let unavailable = Mutex<Set<PeerID>>([])
-            context.lacksCacheMountWrites = { node in unavailable.withLock { _ = $0.insert(node) } }
-            do {
-                let outputs = try await steps.execute(
-                    exec, platform: operation.hasPlatform ? operation.platform : nil, resources: execution.resources,
-                    inputs: inputs, context: context, share: share)
-                // Results from the bucket are valid only together with their writes, even if the step does not fail.
-                await revokeWriters(of: execution, because: "whose files the bucket cannot supply", log: observer.log) {
-                    _, node, _ in unavailable.withLock { $0.isSuperset(of: [.bucket, node]) }
-                }
-                return outputs
-            } catch let error as OperationError where error.exitCode != nil {
-                // Most writes of a lost node have a replica, so nothing is repeated unless the step fails.
-                await revokeWriters(of: execution, because: "on a node that is unavailable", log: observer.log) {
-                    _, node, _ in unavailable.withLock { $0.contains(node) } || !dialer.isLive(node)
-                }
-                throw error
-            }
+            return try await steps.execute(
+                exec, platform: operation.hasPlatform ? operation.platform : nil, resources: execution.resources,
+                inputs: inputs, context: context, share: share)
         case .file(let file):
             try await requireSelfTest(forContainer: false, observer)
             return try await files.execute(file, inputs: inputs, context: context)
@@ -273,32 +243,6 @@ package struct WorkerStepRunner: StepRunner {
         try await WaitNotice.during(
             "waiting for the self-test of \(dialer.name(of: dialer.selfID))", observer.progress
         ) { _ in try await health.requireSelfTest(forContainer: forContainer) }
-    }
-
-    /// Makes the steps run again whose writes to a step's cache mounts it depends on, and of which `isLost` is true.
-    ///
-    /// The coordinator learns of this before the step's outcome, and so repeats that step too.
-    private func revokeWriters(
-        of step: StepRequest, because reason: String, log: OperationContext.Log,
-        where isLost: (_ marker: Lineage.Run, _ node: PeerID, _ scope: CacheScope) -> Bool
-    ) async {
-        let own = step.build.scope
-        let lost = step.operation.cacheMounts.flatMap { mount in
-            own.readable.flatMap { scope in
-                step.lineage.writers(to: Lineage.marker(ofCacheMount: mount.id, in: scope))
-                    .filter { isLost($0.marker, $0.node, scope) }
-            }
-        }
-        guard !lost.isEmpty else { return }
-        log(2, Array("peerbuild: an earlier step wrote to a cache mount \(reason); running both steps again\n".utf8))
-        let generation = records.invalidations.nextGeneration()
-        await records.invalidations.publish(
-            lost.map {
-                Invalidation(
-                    key: $0.marker.key.scoped(own), generation: generation, holder: nil, scope: own,
-                    isClusterLocal: true)
-            },
-            alsoAt: [step.coordinator])
     }
 
     private func repository(

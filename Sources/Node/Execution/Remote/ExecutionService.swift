@@ -6,10 +6,13 @@ internal import Foundation
 internal import GitSource
 package import Interfaces
 internal import LLB
+internal import Scheduler
+internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
 internal import Telemetry
+internal import Worker
 
 extension PeerService {
     /// Runs a step.
@@ -59,6 +62,11 @@ package struct ExecutionService: NodeComponent {
         // A request without an operation joins the run of the key.
         guard request.operation.isEmpty else {
             let execution = try Self.execution(request, session, link)
+            // A coordinator of version 0.2.0 would run the next step on a node that cannot get this one's writes.
+            guard request.hasMounts || execution.operation.cacheMounts.isEmpty else {
+                try await stream.send(Self.event(.rejected(executor.runner.node.capabilities)))
+                return await stream.finish()
+            }
             do {
                 return try await serve(stream, StepEventQueue(), link) {
                     try await executor.executeInSpan(caughtUp(execution), $0)
@@ -170,6 +178,10 @@ package struct ExecutionService: NodeComponent {
                 ref: request.gitRef, object: request.gitObject, credentials: request.gitCredentials)
         }
         execution.resetMounts = Set(request.resetMounts)
+        execution.mountRequirements.required = PeerMessage.writes(request.mounts.required)
+        execution.mountRequirements.preferred = PeerMessage.writes(request.mounts.preferred)
+        execution.mountRequirements.mayMove = request.mounts.mayMove
+        execution.starts = StepStarts(count: Int(request.starts))
         if request.exported {
             execution.export = ExpectedExport(attributes: request.exportAttributes, runsAtHolder: true)
         }
@@ -199,8 +211,35 @@ package struct ExecutionService: NodeComponent {
             case .inputLost(let index): $0.inputLost = UInt32(index)
             case .requeued(let node): $0.requeuedFor = node.rawValue
             case .rejected(let capabilities): $0.rejected = capabilities.rawValue
+            case .blocked(.missing(let writes)): $0.missingWrites.required = PeerMessage.words(writes)
+            case .blocked(.elsewhere(let node)): $0.mountsAt = node.rawValue
             }
         }
+    }
+}
+
+extension PeerMessage {
+    static func words(_ writes: [MountWrite]) -> [UInt64] { writes.flatMap { [$0.mount, $0.writer, $0.number] } }
+
+    static func writes(_ words: [UInt64]) -> [MountWrite] {
+        (0..<words.count / 3).map {
+            MountWrite(mount: words[3 * $0], writer: words[3 * $0 + 1], number: words[3 * $0 + 2])
+        }
+    }
+
+    static func start(_ start: StepStart) -> Peerbuild_Peer_V1_ExecuteEvent.Attempt {
+        .with {
+            $0.node = start.node.rawValue
+            $0.nodeName = start.nodeName
+            $0.cause = start.cause?.rawValue ?? ""
+            $0.branches = start.branches
+        }
+    }
+
+    static func start(_ message: Peerbuild_Peer_V1_ExecuteEvent.Attempt) -> StepStart {
+        StepStart(
+            node: PeerID(rawValue: message.node), nodeName: message.nodeName,
+            cause: StepStart.Cause(rawValue: message.cause), branches: message.branches)
     }
 }
 
@@ -245,9 +284,7 @@ final class StepEventQueue: Sendable {
                     })
             },
             progress: { [self] status in add(.with { $0.progress = PeerMessage.progress(status) }) },
-            attemptBegan: { [self] node, name in
-                add(.with { ($0.attemptBegan.node, $0.attemptBegan.nodeName) = (node.rawValue, name) })
-            },
+            attemptBegan: { [self] start in add(.with { $0.attemptBegan = PeerMessage.start(start) }) },
             measured: { [self] usage in add(.with { $0.usage = PeerMessage.usage(usage) }) })
     }
 

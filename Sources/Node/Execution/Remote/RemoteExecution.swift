@@ -7,6 +7,7 @@ internal import OCI
 internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
+internal import Worker
 
 /// Runs a vertex on a peer: the client of the `execute` service.
 package final class RemoteExecution: NodeComponent {
@@ -74,7 +75,7 @@ package final class RemoteExecution: NodeComponent {
                 case .started: observer.started()
                 case .log(let log): observer.log(Int(log.stream), [UInt8](log.bytes))
                 case .progress(let progress): observer.progress(PeerMessage.progress(progress))
-                case .attemptBegan(let attempt): observer.attemptBegan(PeerID(rawValue: attempt.node), attempt.nodeName)
+                case .attemptBegan(let attempt): observer.attemptBegan(PeerMessage.start(attempt))
                 case .usage(let usage): observer.measured(PeerMessage.usage(usage))
                 case .finished(let finished):
                     return .finished(
@@ -84,6 +85,8 @@ package final class RemoteExecution: NodeComponent {
                 case .inputLost(let index): return .inputLost(Int(index))
                 case .requeuedFor(let node): return .requeued(for: PeerID(rawValue: node))
                 case .rejected(let bits): return .rejected(NodeCapabilities(rawValue: bits))
+                case .missingWrites(let writes): return .blocked(.missing(PeerMessage.writes(writes.required)))
+                case .mountsAt(let node): return .blocked(.elsewhere(PeerID(rawValue: node)))
                 case nil: throw PeerCallError.malformed("a response of an unknown type")
                 }
             }
@@ -143,6 +146,10 @@ package final class RemoteExecution: NodeComponent {
         if let estimate = execution.estimate { request.estimate = PeerMessage.estimate(estimate) }
         request.debuggable = execution.failedMounts != nil
         request.resetMounts = execution.resetMounts.sorted()
+        request.mounts.required = PeerMessage.words(execution.mountRequirements.required)
+        request.mounts.preferred = PeerMessage.words(execution.mountRequirements.preferred)
+        request.mounts.mayMove = execution.mountRequirements.mayMove
+        request.starts = UInt32(clamping: execution.starts.count)
         if let export = execution.export, export.runsAtHolder {
             (request.exported, request.exportAttributes) = (true, export.attributes)
         }

@@ -18,6 +18,8 @@ final class IndexStore: Sendable {
     private static let listingsMax = 4
     /// The maps that read-only keys need; all others are encrypted like secrets.
     private static let publicMaps: Set = ["invalidations", "result-revocations", "revoked-identities", "mount-resets"]
+    /// The maps that describe the nodes of one cluster, and are not stored.
+    private static let clusterMaps: Set = [DrainNotice.map, "mount-holders"]
 
     private struct State {
         var index = BucketIndex()
@@ -166,12 +168,12 @@ final class IndexStore: Sendable {
 
     private func entries(onlyNew: Bool) -> [BucketItem] {
         let stored = onlyNew ? state.withLock(\.stored).values.sorted { $0.count > $1.count } : []
-        return maps.contents.compactMap { map, contents in
+        return maps.contents.filter { !Self.clusterMaps.contains($0.key) }.compactMap { map, contents in
             var new = contents.fingerprints(in: Array(0...255)).filter { entry in
                 !stored.contains { $0.contains(entry) }
             }.compactMap(contents.entry)
             if map == "invalidations" { new.removeAll { (try? Invalidation(decoding: $0))?.isClusterLocal == true } }
-            guard !new.isEmpty, map != DrainNotice.map else { return nil }
+            guard !new.isEmpty else { return nil }
             var writer = ByteWriter()
             writer.append(text: map)
             writer.append(list: new) { $0.appendBlock($1) }

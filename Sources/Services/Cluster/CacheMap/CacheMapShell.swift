@@ -31,8 +31,6 @@ package actor CacheMapShell: NodeComponent {
     /// The boot IDs of the live members, which are replayed to a new exchange after a rekey.
     private var live: [PeerID: UInt64] = [:]
     private var clusterSize = 1
-    /// The keys of `publish`, which no record has.
-    private var extraKeys: Set<CacheKey> = []
     private var queries: KeyQueryBatcher
     private let cluster: ClusterShell
     private let jobs: TaskRegistry
@@ -109,34 +107,7 @@ package actor CacheMapShell: NodeComponent {
         peers.filter { exchange.digests.position(of: $0) == nil }
     }
 
-    /// Makes several lookups in one state of the peers' digests.
-    package func read<Value: Sendable>(_ body: @Sendable (PeerDigests) -> Value) -> Value { body(exchange.digests) }
-
     // MARK: Own keys
-
-    /// Replaces the keys that this node announces for other things than records; they rank above all records.
-    ///
-    /// `current` is called in the order of the changes, so that concurrent callers leave the newest keys.
-    /// It gets the most keys that it may return, which take about a tenth of the digest.
-    package func publish(_ current: @Sendable (_ countMax: Int) -> Set<CacheKey>) {
-        let keys = current(exchange.own.settings.budget / 24)
-        let (added, removed) = (keys.subtracting(extraKeys), extraKeys.subtracting(keys))
-        extraKeys = keys
-        addExtra(added)
-        if !removed.isEmpty { handle(.removed(removed.sorted())) }
-        if !added.isEmpty || !removed.isEmpty { loadChanged() }
-    }
-
-    /// The nodes that seem to `publish` a key, including this one.
-    package func publishers(of key: CacheKey) -> [PeerID] {
-        holders(of: key) + (extraKeys.contains(key) ? [cluster.selfID] : [])
-    }
-
-    private func addExtra(_ keys: Set<CacheKey>) {
-        guard !keys.isEmpty else { return }
-        // The cost makes the announcement urgent, and the time gives it the highest rank.
-        handle(.added(keys.sorted().map { MapEntry(key: $0, cost: 3_600, lastUsed: .max) }))
-    }
 
     /// Announces keys whose records are durable.
     package func add(_ entries: [MapEntry]) async {
@@ -183,7 +154,6 @@ package actor CacheMapShell: NodeComponent {
         } catch {
             return logger.error("the cache map cannot use the new key", metadata: ["error": "\(error)"])
         }
-        addExtra(extraKeys)
         outgoingFeed.yield(.mapRootChanged(exchange.mapRoot))
         save(exchange.own.saved)
         for (peer, boot) in live.sorted(by: { $0.key < $1.key }) {

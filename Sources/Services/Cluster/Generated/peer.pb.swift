@@ -1057,6 +1057,8 @@ package nonisolated struct Peerbuild_Peer_V1_BuildIdentity: Sendable {
 
   package var egress: [Peerbuild_Peer_V1_EgressRules] = []
 
+  package var project: UInt64 = 0
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -1298,7 +1300,40 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._exportAttributes = newValue}
   }
 
+  package var mounts: Peerbuild_Peer_V1_ExecuteRequest.Mounts {
+    get {_storage._mounts ?? Peerbuild_Peer_V1_ExecuteRequest.Mounts()}
+    set {_uniqueStorage()._mounts = newValue}
+  }
+  /// Returns true if `mounts` has been explicitly set.
+  package var hasMounts: Bool {_storage._mounts != nil}
+  /// Clears the value of `mounts`. Subsequent reads from it will return its default value.
+  package mutating func clearMounts() {_uniqueStorage()._mounts = nil}
+
+  /// The number of times that the step's process has started for this build.
+  package var starts: UInt32 {
+    get {_storage._starts}
+    set {_uniqueStorage()._starts = newValue}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  /// See `MountRequirements` in ClusterModel. Version 0.2.0 does not send it, and must not run steps with cache mounts here.
+  package nonisolated struct Mounts: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    /// Each write is three words: mount, writer and number.
+    package var required: [UInt64] = []
+
+    package var preferred: [UInt64] = []
+
+    package var mayMove: Bool = false
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
 
   package init() {}
 
@@ -1437,6 +1472,24 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     set {event = .usage(newValue)}
   }
 
+  /// The step has not started, because no branch of its cache mounts has these writes, which are in `required`.
+  package var missingWrites: Peerbuild_Peer_V1_ExecuteRequest.Mounts {
+    get {
+      if case .missingWrites(let v)? = event {return v}
+      return Peerbuild_Peer_V1_ExecuteRequest.Mounts()
+    }
+    set {event = .missingWrites(newValue)}
+  }
+
+  /// The step has not started, because only the named node has the writes to its cache mounts.
+  package var mountsAt: UInt64 {
+    get {
+      if case .mountsAt(let v)? = event {return v}
+      return 0
+    }
+    set {event = .mountsAt(newValue)}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Event: Equatable, Sendable {
@@ -1456,6 +1509,10 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     /// The node does not satisfy the constraints; the value is its current capabilities, as gossip encodes them.
     case rejected(UInt32)
     case usage(Peerbuild_Peer_V1_ExecuteEvent.Usage)
+    /// The step has not started, because no branch of its cache mounts has these writes, which are in `required`.
+    case missingWrites(Peerbuild_Peer_V1_ExecuteRequest.Mounts)
+    /// The step has not started, because only the named node has the writes to its cache mounts.
+    case mountsAt(UInt64)
 
   }
 
@@ -1544,6 +1601,12 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     package var node: UInt64 = 0
 
     package var nodeName: String = String()
+
+    /// A `StepStart.Cause`; empty unless this node has started the step before.
+    package var cause: String = String()
+
+    /// For each cache mount, the branch that the step got and the reason.
+    package var branches: [String] = []
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -2838,276 +2901,6 @@ package nonisolated struct Peerbuild_Peer_V1_ActivityRequest: Sendable {
   package var stop: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-  package init() {}
-}
-
-/// Service "mounts": both directions of a call about one cache mount. `MountMessage` describes the cases.
-/// Generations and version vectors have the same encoding as on disk.
-package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
-  // SwiftProtobuf.Message conformance is added in an extension below. See the
-  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-  // methods supported on all messages.
-
-  package var key: String = String()
-
-  package var kind: Peerbuild_Peer_V1_MountMessage.OneOf_Kind? = nil
-
-  package var find: Peerbuild_Peer_V1_MountMessage.Find {
-    get {
-      if case .find(let v)? = kind {return v}
-      return Peerbuild_Peer_V1_MountMessage.Find()
-    }
-    set {kind = .find(newValue)}
-  }
-
-  package var status: Peerbuild_Peer_V1_MountMessage.Status {
-    get {
-      if case .status(let v)? = kind {return v}
-      return Peerbuild_Peer_V1_MountMessage.Status()
-    }
-    set {kind = .status(newValue)}
-  }
-
-  package var `open`: Peerbuild_Peer_V1_MountMessage.Open {
-    get {
-      if case .open(let v)? = kind {return v}
-      return Peerbuild_Peer_V1_MountMessage.Open()
-    }
-    set {kind = .open(newValue)}
-  }
-
-  package var snapshot: Peerbuild_Peer_V1_MountMessage.Snapshot {
-    get {
-      if case .snapshot(let v)? = kind {return v}
-      return Peerbuild_Peer_V1_MountMessage.Snapshot()
-    }
-    set {kind = .snapshot(newValue)}
-  }
-
-  package var noSnapshot: Bool {
-    get {
-      if case .noSnapshot(let v)? = kind {return v}
-      return false
-    }
-    set {kind = .noSnapshot(newValue)}
-  }
-
-  package var verify: Data {
-    get {
-      if case .verify(let v)? = kind {return v}
-      return Data()
-    }
-    set {kind = .verify(newValue)}
-  }
-
-  package var replicate: Peerbuild_Peer_V1_MountMessage.Replicate {
-    get {
-      if case .replicate(let v)? = kind {return v}
-      return Peerbuild_Peer_V1_MountMessage.Replicate()
-    }
-    set {kind = .replicate(newValue)}
-  }
-
-  package var done: String {
-    get {
-      if case .done(let v)? = kind {return v}
-      return String()
-    }
-    set {kind = .done(newValue)}
-  }
-
-  package var working: Bool {
-    get {
-      if case .working(let v)? = kind {return v}
-      return false
-    }
-    set {kind = .working(newValue)}
-  }
-
-  package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-  package nonisolated enum OneOf_Kind: Equatable, Sendable {
-    case find(Peerbuild_Peer_V1_MountMessage.Find)
-    case status(Peerbuild_Peer_V1_MountMessage.Status)
-    case `open`(Peerbuild_Peer_V1_MountMessage.Open)
-    case snapshot(Peerbuild_Peer_V1_MountMessage.Snapshot)
-    case noSnapshot(Bool)
-    case verify(Data)
-    case replicate(Peerbuild_Peer_V1_MountMessage.Replicate)
-    case done(String)
-    case working(Bool)
-
-  }
-
-  package nonisolated struct Version: Sendable {
-    // SwiftProtobuf.Message conformance is added in an extension below. See the
-    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-    // methods supported on all messages.
-
-    package var generation: Data = Data()
-
-    package var vector: Data = Data()
-
-    package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-    package init() {}
-  }
-
-  package nonisolated struct Find: Sendable {
-    // SwiftProtobuf.Message conformance is added in an extension below. See the
-    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-    // methods supported on all messages.
-
-    package var generation: Data = Data()
-
-    /// The number of the state that the sender registers; 0 for none.
-    package var stateNumber: UInt64 = 0
-
-    /// The sender's writes, if that state is idle.
-    package var idle: Peerbuild_Peer_V1_MountMessage.Version {
-      get {_idle ?? Peerbuild_Peer_V1_MountMessage.Version()}
-      set {_idle = newValue}
-    }
-    /// Returns true if `idle` has been explicitly set.
-    package var hasIdle: Bool {self._idle != nil}
-    /// Clears the value of `idle`. Subsequent reads from it will return its default value.
-    package mutating func clearIdle() {self._idle = nil}
-
-    /// Whether the status is to have a listing.
-    package var lists: Bool = false
-
-    package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-    package init() {}
-
-    fileprivate var _idle: Peerbuild_Peer_V1_MountMessage.Version? = nil
-  }
-
-  /// An arbiter's list of the other holders.
-  package nonisolated struct Listing: Sendable {
-    // SwiftProtobuf.Message conformance is added in an extension below. See the
-    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-    // methods supported on all messages.
-
-    package var active: [UInt64] = []
-
-    package var idle: [UInt64] = []
-
-    /// The writes of the idle holders.
-    package var version: Peerbuild_Peer_V1_MountMessage.Version {
-      get {_version ?? Peerbuild_Peer_V1_MountMessage.Version()}
-      set {_version = newValue}
-    }
-    /// Returns true if `version` has been explicitly set.
-    package var hasVersion: Bool {self._version != nil}
-    /// Clears the value of `version`. Subsequent reads from it will return its default value.
-    package mutating func clearVersion() {self._version = nil}
-
-    package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-    package init() {}
-
-    fileprivate var _version: Peerbuild_Peer_V1_MountMessage.Version? = nil
-  }
-
-  package nonisolated struct Status: Sendable {
-    // SwiftProtobuf.Message conformance is added in an extension below. See the
-    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-    // methods supported on all messages.
-
-    package var generation: Data = Data()
-
-    package var vector: Data = Data()
-
-    /// Empty unless the peer has writes that it cannot replicate.
-    package var failure: String = String()
-
-    package var permanent: Bool = false
-
-    /// Whether its snapshots may have files that a running step has yet to finish or remove.
-    package var unfinished: Bool = false
-
-    /// The hashes of the commands whose writes have conflicted recently.
-    package var conflictingCommands: [UInt64] = []
-
-    /// Committed paths that a step which is still running has written.
-    package var partialPaths: [Data] = []
-
-    package var listing: Peerbuild_Peer_V1_MountMessage.Listing {
-      get {_listing ?? Peerbuild_Peer_V1_MountMessage.Listing()}
-      set {_listing = newValue}
-    }
-    /// Returns true if `listing` has been explicitly set.
-    package var hasListing: Bool {self._listing != nil}
-    /// Clears the value of `listing`. Subsequent reads from it will return its default value.
-    package mutating func clearListing() {self._listing = nil}
-
-    package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-    package init() {}
-
-    fileprivate var _listing: Peerbuild_Peer_V1_MountMessage.Listing? = nil
-  }
-
-  package nonisolated struct Open: Sendable {
-    // SwiftProtobuf.Message conformance is added in an extension below. See the
-    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-    // methods supported on all messages.
-
-    package var generation: UInt64 = 0
-
-    package var vector: Data = Data()
-
-    package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-    package init() {}
-  }
-
-  package nonisolated struct Snapshot: Sendable {
-    // SwiftProtobuf.Message conformance is added in an extension below. See the
-    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-    // methods supported on all messages.
-
-    package var layer: Peerbuild_Peer_V1_Layer {
-      get {_layer ?? Peerbuild_Peer_V1_Layer()}
-      set {_layer = newValue}
-    }
-    /// Returns true if `layer` has been explicitly set.
-    package var hasLayer: Bool {self._layer != nil}
-    /// Clears the value of `layer`. Subsequent reads from it will return its default value.
-    package mutating func clearLayer() {self._layer = nil}
-
-    package var vector: Data = Data()
-
-    /// Whether a running step held a file lock in the mount when the snapshot was taken.
-    package var locked: Bool = false
-
-    package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-    package init() {}
-
-    fileprivate var _layer: Peerbuild_Peer_V1_Layer? = nil
-  }
-
-  package nonisolated struct Replicate: Sendable {
-    // SwiftProtobuf.Message conformance is added in an extension below. See the
-    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-    // methods supported on all messages.
-
-    package var id: String = String()
-
-    package var bytes: Int64 = 0
-
-    package var urgent: Bool = false
-
-    /// Empty for the root scope.
-    package var scope: String = String()
-
-    package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-    package init() {}
-  }
 
   package init() {}
 }
@@ -5198,7 +4991,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".BuildIdentity"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{3}step_timeout_seconds\0\u{1}scope\0\u{1}client\0\u{3}cache_ttl\0\u{1}started\0\u{3}secret_sharing_scopes\0\u{1}egress\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{3}step_timeout_seconds\0\u{1}scope\0\u{1}client\0\u{3}cache_ttl\0\u{1}started\0\u{3}secret_sharing_scopes\0\u{1}egress\0\u{1}project\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5216,6 +5009,7 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
       case 8: try { try decoder.decodeSingularInt64Field(value: &self.started) }()
       case 9: try { try decoder.decodeRepeatedStringField(value: &self.secretSharingScopes) }()
       case 10: try { try decoder.decodeRepeatedMessageField(value: &self.egress) }()
+      case 11: try { try decoder.decodeSingularFixed64Field(value: &self.project) }()
       default: break
       }
     }
@@ -5252,6 +5046,9 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if !self.egress.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.egress, fieldNumber: 10)
     }
+    if self.project != 0 {
+      try visitor.visitSingularFixed64Field(value: self.project, fieldNumber: 11)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -5266,6 +5063,7 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if lhs.started != rhs.started {return false}
     if lhs.secretSharingScopes != rhs.secretSharingScopes {return false}
     if lhs.egress != rhs.egress {return false}
+    if lhs.project != rhs.project {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -5358,7 +5156,7 @@ nonisolated extension Peerbuild_Peer_V1_Requester: SwiftProtobuf.Message, SwiftP
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{1}debuggable\0\u{1}lineage\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{1}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{1}estimate\0\u{3}key_in_build\0\u{4}\u{5}invalidations_checksum\0\u{4}\u{a}git_ref\0\u{3}git_object\0\u{3}git_credentials\0\u{3}silent_peers\0\u{1}exported\0\u{3}export_attributes\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{1}debuggable\0\u{1}lineage\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{1}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{1}estimate\0\u{3}key_in_build\0\u{4}\u{5}invalidations_checksum\0\u{4}\u{a}git_ref\0\u{3}git_object\0\u{3}git_credentials\0\u{3}silent_peers\0\u{1}exported\0\u{3}export_attributes\0\u{1}mounts\0\u{1}starts\0")
 
   fileprivate class _StorageClass {
     var _requester: Peerbuild_Peer_V1_Requester? = nil
@@ -5393,6 +5191,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _silentPeers: Dictionary<UInt64,UInt32> = [:]
     var _exported: Bool = false
     var _exportAttributes: Dictionary<String,String> = [:]
+    var _mounts: Peerbuild_Peer_V1_ExecuteRequest.Mounts? = nil
+    var _starts: UInt32 = 0
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -5435,6 +5235,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _silentPeers = source._silentPeers
       _exported = source._exported
       _exportAttributes = source._exportAttributes
+      _mounts = source._mounts
+      _starts = source._starts
     }
   }
 
@@ -5485,6 +5287,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 43: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufFixed64,SwiftProtobuf.ProtobufUInt32>.self, value: &_storage._silentPeers) }()
         case 44: try { try decoder.decodeSingularBoolField(value: &_storage._exported) }()
         case 45: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &_storage._exportAttributes) }()
+        case 46: try { try decoder.decodeSingularMessageField(value: &_storage._mounts) }()
+        case 47: try { try decoder.decodeSingularUInt32Field(value: &_storage._starts) }()
         default: break
         }
       }
@@ -5593,6 +5397,12 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if !_storage._exportAttributes.isEmpty {
         try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: _storage._exportAttributes, fieldNumber: 45)
       }
+      try { if let v = _storage._mounts {
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 46)
+      } }()
+      if _storage._starts != 0 {
+        try visitor.visitSingularUInt32Field(value: _storage._starts, fieldNumber: 47)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -5634,10 +5444,52 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._silentPeers != rhs_storage._silentPeers {return false}
         if _storage._exported != rhs_storage._exported {return false}
         if _storage._exportAttributes != rhs_storage._exportAttributes {return false}
+        if _storage._mounts != rhs_storage._mounts {return false}
+        if _storage._starts != rhs_storage._starts {return false}
         return true
       }
       if !storagesAreEqual {return false}
     }
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ExecuteRequest.Mounts: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_ExecuteRequest.protoMessageName + ".Mounts"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}required\0\u{1}preferred\0\u{3}may_move\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeRepeatedFixed64Field(value: &self.required) }()
+      case 2: try { try decoder.decodeRepeatedFixed64Field(value: &self.preferred) }()
+      case 3: try { try decoder.decodeSingularBoolField(value: &self.mayMove) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.required.isEmpty {
+      try visitor.visitPackedFixed64Field(value: self.required, fieldNumber: 1)
+    }
+    if !self.preferred.isEmpty {
+      try visitor.visitPackedFixed64Field(value: self.preferred, fieldNumber: 2)
+    }
+    if self.mayMove != false {
+      try visitor.visitSingularBoolField(value: self.mayMove, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ExecuteRequest.Mounts, rhs: Peerbuild_Peer_V1_ExecuteRequest.Mounts) -> Bool {
+    if lhs.required != rhs.required {return false}
+    if lhs.preferred != rhs.preferred {return false}
+    if lhs.mayMove != rhs.mayMove {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -5684,7 +5536,7 @@ nonisolated extension Peerbuild_Peer_V1_Prefetch: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteEvent"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}joined\0\u{3}not_running\0\u{3}attempt_began\0\u{3}requeued_for\0\u{1}rejected\0\u{1}usage\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}joined\0\u{3}not_running\0\u{3}attempt_began\0\u{3}requeued_for\0\u{1}rejected\0\u{1}usage\0\u{3}missing_writes\0\u{3}mounts_at\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5818,6 +5670,27 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
           self.event = .usage(v)
         }
       }()
+      case 13: try {
+        var v: Peerbuild_Peer_V1_ExecuteRequest.Mounts?
+        var hadOneofValue = false
+        if let current = self.event {
+          hadOneofValue = true
+          if case .missingWrites(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.event = .missingWrites(v)
+        }
+      }()
+      case 14: try {
+        var v: UInt64?
+        try decoder.decodeSingularFixed64Field(value: &v)
+        if let v = v {
+          if self.event != nil {try decoder.handleConflictingOneOf()}
+          self.event = .mountsAt(v)
+        }
+      }()
       default: break
       }
     }
@@ -5876,6 +5749,14 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
     case .usage?: try {
       guard case .usage(let v)? = self.event else { preconditionFailure() }
       try visitor.visitSingularMessageField(value: v, fieldNumber: 12)
+    }()
+    case .missingWrites?: try {
+      guard case .missingWrites(let v)? = self.event else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 13)
+    }()
+    case .mountsAt?: try {
+      guard case .mountsAt(let v)? = self.event else { preconditionFailure() }
+      try visitor.visitSingularFixed64Field(value: v, fieldNumber: 14)
     }()
     case nil: break
     }
@@ -6055,7 +5936,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Finished: SwiftProtobuf.Mes
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Attempt: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_ExecuteEvent.protoMessageName + ".Attempt"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}node\0\u{3}node_name\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}node\0\u{3}node_name\0\u{1}cause\0\u{1}branches\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6065,6 +5946,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Attempt: SwiftProtobuf.Mess
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularFixed64Field(value: &self.node) }()
       case 2: try { try decoder.decodeSingularStringField(value: &self.nodeName) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.cause) }()
+      case 4: try { try decoder.decodeRepeatedStringField(value: &self.branches) }()
       default: break
       }
     }
@@ -6077,12 +5960,20 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Attempt: SwiftProtobuf.Mess
     if !self.nodeName.isEmpty {
       try visitor.visitSingularStringField(value: self.nodeName, fieldNumber: 2)
     }
+    if !self.cause.isEmpty {
+      try visitor.visitSingularStringField(value: self.cause, fieldNumber: 3)
+    }
+    if !self.branches.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.branches, fieldNumber: 4)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_ExecuteEvent.Attempt, rhs: Peerbuild_Peer_V1_ExecuteEvent.Attempt) -> Bool {
     if lhs.node != rhs.node {return false}
     if lhs.nodeName != rhs.nodeName {return false}
+    if lhs.cause != rhs.cause {return false}
+    if lhs.branches != rhs.branches {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -8574,498 +8465,6 @@ nonisolated extension Peerbuild_Peer_V1_ActivityRequest: SwiftProtobuf.Message, 
   package static func ==(lhs: Peerbuild_Peer_V1_ActivityRequest, rhs: Peerbuild_Peer_V1_ActivityRequest) -> Bool {
     if lhs.scope != rhs.scope {return false}
     if lhs.stop != rhs.stop {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
-nonisolated extension Peerbuild_Peer_V1_MountMessage: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".MountMessage"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}find\0\u{1}status\0\u{1}open\0\u{1}snapshot\0\u{3}no_snapshot\0\u{1}verify\0\u{1}replicate\0\u{1}done\0\u{1}working\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularStringField(value: &self.key) }()
-      case 2: try {
-        var v: Peerbuild_Peer_V1_MountMessage.Find?
-        var hadOneofValue = false
-        if let current = self.kind {
-          hadOneofValue = true
-          if case .find(let m) = current {v = m}
-        }
-        try decoder.decodeSingularMessageField(value: &v)
-        if let v = v {
-          if hadOneofValue {try decoder.handleConflictingOneOf()}
-          self.kind = .find(v)
-        }
-      }()
-      case 3: try {
-        var v: Peerbuild_Peer_V1_MountMessage.Status?
-        var hadOneofValue = false
-        if let current = self.kind {
-          hadOneofValue = true
-          if case .status(let m) = current {v = m}
-        }
-        try decoder.decodeSingularMessageField(value: &v)
-        if let v = v {
-          if hadOneofValue {try decoder.handleConflictingOneOf()}
-          self.kind = .status(v)
-        }
-      }()
-      case 4: try {
-        var v: Peerbuild_Peer_V1_MountMessage.Open?
-        var hadOneofValue = false
-        if let current = self.kind {
-          hadOneofValue = true
-          if case .open(let m) = current {v = m}
-        }
-        try decoder.decodeSingularMessageField(value: &v)
-        if let v = v {
-          if hadOneofValue {try decoder.handleConflictingOneOf()}
-          self.kind = .open(v)
-        }
-      }()
-      case 5: try {
-        var v: Peerbuild_Peer_V1_MountMessage.Snapshot?
-        var hadOneofValue = false
-        if let current = self.kind {
-          hadOneofValue = true
-          if case .snapshot(let m) = current {v = m}
-        }
-        try decoder.decodeSingularMessageField(value: &v)
-        if let v = v {
-          if hadOneofValue {try decoder.handleConflictingOneOf()}
-          self.kind = .snapshot(v)
-        }
-      }()
-      case 6: try {
-        var v: Bool?
-        try decoder.decodeSingularBoolField(value: &v)
-        if let v = v {
-          if self.kind != nil {try decoder.handleConflictingOneOf()}
-          self.kind = .noSnapshot(v)
-        }
-      }()
-      case 7: try {
-        var v: Data?
-        try decoder.decodeSingularBytesField(value: &v)
-        if let v = v {
-          if self.kind != nil {try decoder.handleConflictingOneOf()}
-          self.kind = .verify(v)
-        }
-      }()
-      case 8: try {
-        var v: Peerbuild_Peer_V1_MountMessage.Replicate?
-        var hadOneofValue = false
-        if let current = self.kind {
-          hadOneofValue = true
-          if case .replicate(let m) = current {v = m}
-        }
-        try decoder.decodeSingularMessageField(value: &v)
-        if let v = v {
-          if hadOneofValue {try decoder.handleConflictingOneOf()}
-          self.kind = .replicate(v)
-        }
-      }()
-      case 9: try {
-        var v: String?
-        try decoder.decodeSingularStringField(value: &v)
-        if let v = v {
-          if self.kind != nil {try decoder.handleConflictingOneOf()}
-          self.kind = .done(v)
-        }
-      }()
-      case 10: try {
-        var v: Bool?
-        try decoder.decodeSingularBoolField(value: &v)
-        if let v = v {
-          if self.kind != nil {try decoder.handleConflictingOneOf()}
-          self.kind = .working(v)
-        }
-      }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    // The use of inline closures is to circumvent an issue where the compiler
-    // allocates stack space for every if/case branch local when no optimizations
-    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
-    // https://github.com/apple/swift-protobuf/issues/1182
-    if !self.key.isEmpty {
-      try visitor.visitSingularStringField(value: self.key, fieldNumber: 1)
-    }
-    switch self.kind {
-    case .find?: try {
-      guard case .find(let v)? = self.kind else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
-    }()
-    case .status?: try {
-      guard case .status(let v)? = self.kind else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 3)
-    }()
-    case .open?: try {
-      guard case .open(let v)? = self.kind else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 4)
-    }()
-    case .snapshot?: try {
-      guard case .snapshot(let v)? = self.kind else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 5)
-    }()
-    case .noSnapshot?: try {
-      guard case .noSnapshot(let v)? = self.kind else { preconditionFailure() }
-      try visitor.visitSingularBoolField(value: v, fieldNumber: 6)
-    }()
-    case .verify?: try {
-      guard case .verify(let v)? = self.kind else { preconditionFailure() }
-      try visitor.visitSingularBytesField(value: v, fieldNumber: 7)
-    }()
-    case .replicate?: try {
-      guard case .replicate(let v)? = self.kind else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 8)
-    }()
-    case .done?: try {
-      guard case .done(let v)? = self.kind else { preconditionFailure() }
-      try visitor.visitSingularStringField(value: v, fieldNumber: 9)
-    }()
-    case .working?: try {
-      guard case .working(let v)? = self.kind else { preconditionFailure() }
-      try visitor.visitSingularBoolField(value: v, fieldNumber: 10)
-    }()
-    case nil: break
-    }
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage, rhs: Peerbuild_Peer_V1_MountMessage) -> Bool {
-    if lhs.key != rhs.key {return false}
-    if lhs.kind != rhs.kind {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
-nonisolated extension Peerbuild_Peer_V1_MountMessage.Version: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Version"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}generation\0\u{1}vector\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularBytesField(value: &self.generation) }()
-      case 2: try { try decoder.decodeSingularBytesField(value: &self.vector) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.generation.isEmpty {
-      try visitor.visitSingularBytesField(value: self.generation, fieldNumber: 1)
-    }
-    if !self.vector.isEmpty {
-      try visitor.visitSingularBytesField(value: self.vector, fieldNumber: 2)
-    }
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Version, rhs: Peerbuild_Peer_V1_MountMessage.Version) -> Bool {
-    if lhs.generation != rhs.generation {return false}
-    if lhs.vector != rhs.vector {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
-nonisolated extension Peerbuild_Peer_V1_MountMessage.Find: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Find"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}generation\0\u{3}state_number\0\u{1}idle\0\u{1}lists\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularBytesField(value: &self.generation) }()
-      case 2: try { try decoder.decodeSingularUInt64Field(value: &self.stateNumber) }()
-      case 3: try { try decoder.decodeSingularMessageField(value: &self._idle) }()
-      case 4: try { try decoder.decodeSingularBoolField(value: &self.lists) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    // The use of inline closures is to circumvent an issue where the compiler
-    // allocates stack space for every if/case branch local when no optimizations
-    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
-    // https://github.com/apple/swift-protobuf/issues/1182
-    if !self.generation.isEmpty {
-      try visitor.visitSingularBytesField(value: self.generation, fieldNumber: 1)
-    }
-    if self.stateNumber != 0 {
-      try visitor.visitSingularUInt64Field(value: self.stateNumber, fieldNumber: 2)
-    }
-    try { if let v = self._idle {
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 3)
-    } }()
-    if self.lists != false {
-      try visitor.visitSingularBoolField(value: self.lists, fieldNumber: 4)
-    }
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Find, rhs: Peerbuild_Peer_V1_MountMessage.Find) -> Bool {
-    if lhs.generation != rhs.generation {return false}
-    if lhs.stateNumber != rhs.stateNumber {return false}
-    if lhs._idle != rhs._idle {return false}
-    if lhs.lists != rhs.lists {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
-nonisolated extension Peerbuild_Peer_V1_MountMessage.Listing: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Listing"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}active\0\u{1}idle\0\u{1}version\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeRepeatedFixed64Field(value: &self.active) }()
-      case 2: try { try decoder.decodeRepeatedFixed64Field(value: &self.idle) }()
-      case 3: try { try decoder.decodeSingularMessageField(value: &self._version) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    // The use of inline closures is to circumvent an issue where the compiler
-    // allocates stack space for every if/case branch local when no optimizations
-    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
-    // https://github.com/apple/swift-protobuf/issues/1182
-    if !self.active.isEmpty {
-      try visitor.visitPackedFixed64Field(value: self.active, fieldNumber: 1)
-    }
-    if !self.idle.isEmpty {
-      try visitor.visitPackedFixed64Field(value: self.idle, fieldNumber: 2)
-    }
-    try { if let v = self._version {
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 3)
-    } }()
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Listing, rhs: Peerbuild_Peer_V1_MountMessage.Listing) -> Bool {
-    if lhs.active != rhs.active {return false}
-    if lhs.idle != rhs.idle {return false}
-    if lhs._version != rhs._version {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
-nonisolated extension Peerbuild_Peer_V1_MountMessage.Status: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Status"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}generation\0\u{1}vector\0\u{1}failure\0\u{1}permanent\0\u{1}unfinished\0\u{3}conflicting_commands\0\u{3}partial_paths\0\u{1}listing\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularBytesField(value: &self.generation) }()
-      case 2: try { try decoder.decodeSingularBytesField(value: &self.vector) }()
-      case 3: try { try decoder.decodeSingularStringField(value: &self.failure) }()
-      case 4: try { try decoder.decodeSingularBoolField(value: &self.permanent) }()
-      case 5: try { try decoder.decodeSingularBoolField(value: &self.unfinished) }()
-      case 6: try { try decoder.decodeRepeatedFixed64Field(value: &self.conflictingCommands) }()
-      case 7: try { try decoder.decodeRepeatedBytesField(value: &self.partialPaths) }()
-      case 8: try { try decoder.decodeSingularMessageField(value: &self._listing) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    // The use of inline closures is to circumvent an issue where the compiler
-    // allocates stack space for every if/case branch local when no optimizations
-    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
-    // https://github.com/apple/swift-protobuf/issues/1182
-    if !self.generation.isEmpty {
-      try visitor.visitSingularBytesField(value: self.generation, fieldNumber: 1)
-    }
-    if !self.vector.isEmpty {
-      try visitor.visitSingularBytesField(value: self.vector, fieldNumber: 2)
-    }
-    if !self.failure.isEmpty {
-      try visitor.visitSingularStringField(value: self.failure, fieldNumber: 3)
-    }
-    if self.permanent != false {
-      try visitor.visitSingularBoolField(value: self.permanent, fieldNumber: 4)
-    }
-    if self.unfinished != false {
-      try visitor.visitSingularBoolField(value: self.unfinished, fieldNumber: 5)
-    }
-    if !self.conflictingCommands.isEmpty {
-      try visitor.visitPackedFixed64Field(value: self.conflictingCommands, fieldNumber: 6)
-    }
-    if !self.partialPaths.isEmpty {
-      try visitor.visitRepeatedBytesField(value: self.partialPaths, fieldNumber: 7)
-    }
-    try { if let v = self._listing {
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 8)
-    } }()
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Status, rhs: Peerbuild_Peer_V1_MountMessage.Status) -> Bool {
-    if lhs.generation != rhs.generation {return false}
-    if lhs.vector != rhs.vector {return false}
-    if lhs.failure != rhs.failure {return false}
-    if lhs.permanent != rhs.permanent {return false}
-    if lhs.unfinished != rhs.unfinished {return false}
-    if lhs.conflictingCommands != rhs.conflictingCommands {return false}
-    if lhs.partialPaths != rhs.partialPaths {return false}
-    if lhs._listing != rhs._listing {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
-nonisolated extension Peerbuild_Peer_V1_MountMessage.Open: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Open"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}generation\0\u{1}vector\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularUInt64Field(value: &self.generation) }()
-      case 2: try { try decoder.decodeSingularBytesField(value: &self.vector) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if self.generation != 0 {
-      try visitor.visitSingularUInt64Field(value: self.generation, fieldNumber: 1)
-    }
-    if !self.vector.isEmpty {
-      try visitor.visitSingularBytesField(value: self.vector, fieldNumber: 2)
-    }
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Open, rhs: Peerbuild_Peer_V1_MountMessage.Open) -> Bool {
-    if lhs.generation != rhs.generation {return false}
-    if lhs.vector != rhs.vector {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
-nonisolated extension Peerbuild_Peer_V1_MountMessage.Snapshot: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Snapshot"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layer\0\u{1}vector\0\u{1}locked\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularMessageField(value: &self._layer) }()
-      case 2: try { try decoder.decodeSingularBytesField(value: &self.vector) }()
-      case 3: try { try decoder.decodeSingularBoolField(value: &self.locked) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    // The use of inline closures is to circumvent an issue where the compiler
-    // allocates stack space for every if/case branch local when no optimizations
-    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
-    // https://github.com/apple/swift-protobuf/issues/1182
-    try { if let v = self._layer {
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
-    } }()
-    if !self.vector.isEmpty {
-      try visitor.visitSingularBytesField(value: self.vector, fieldNumber: 2)
-    }
-    if self.locked != false {
-      try visitor.visitSingularBoolField(value: self.locked, fieldNumber: 3)
-    }
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Snapshot, rhs: Peerbuild_Peer_V1_MountMessage.Snapshot) -> Bool {
-    if lhs._layer != rhs._layer {return false}
-    if lhs.vector != rhs.vector {return false}
-    if lhs.locked != rhs.locked {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
-nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Replicate"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}bytes\0\u{1}urgent\0\u{1}scope\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularStringField(value: &self.id) }()
-      case 2: try { try decoder.decodeSingularInt64Field(value: &self.bytes) }()
-      case 3: try { try decoder.decodeSingularBoolField(value: &self.urgent) }()
-      case 4: try { try decoder.decodeSingularStringField(value: &self.scope) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.id.isEmpty {
-      try visitor.visitSingularStringField(value: self.id, fieldNumber: 1)
-    }
-    if self.bytes != 0 {
-      try visitor.visitSingularInt64Field(value: self.bytes, fieldNumber: 2)
-    }
-    if self.urgent != false {
-      try visitor.visitSingularBoolField(value: self.urgent, fieldNumber: 3)
-    }
-    if !self.scope.isEmpty {
-      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 4)
-    }
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Replicate, rhs: Peerbuild_Peer_V1_MountMessage.Replicate) -> Bool {
-    if lhs.id != rhs.id {return false}
-    if lhs.bytes != rhs.bytes {return false}
-    if lhs.urgent != rhs.urgent {return false}
-    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

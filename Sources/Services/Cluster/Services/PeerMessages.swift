@@ -296,6 +296,7 @@ package enum PeerMessage {
         (message.scope, message.client) = (identity.scope.path, identity.client)
         message.egress = egress(identity.egress)
         (message.cacheTtl, message.started) = (identity.expiry?.ttl ?? 0, identity.expiry?.started ?? 0)
+        message.project = identity.project
         message.stepTimeoutSeconds = UInt32(clamping: identity.stepTimeout?.components.seconds ?? 0)
         return message
     }
@@ -308,6 +309,7 @@ package enum PeerMessage {
         (identity.scope, identity.client) = (try scope(message.scope), message.client)
         identity.egress = egress(message.egress)
         identity.expiry = CacheExpiry(ttl: message.cacheTtl, started: message.started)
+        identity.project = message.project
         if message.stepTimeoutSeconds > 0 { identity.stepTimeout = .seconds(message.stepTimeoutSeconds) }
         return identity
     }

@@ -9,7 +9,7 @@ package struct BucketItem: Hashable, Sendable {
         case record = 1
         /// The blob as which a layer was exported.
         case export
-        /// A snapshot of a cache mount, by the mount's marker.
+        /// A snapshot of a cache mount, by the mount's key.
         case mount
         /// The blobs of a saved image, by its digest.
         case image
@@ -64,7 +64,7 @@ package struct BucketItem: Hashable, Sendable {
     package var value: [UInt8]
     /// The layers or blobs without which the item is useless.
     package var contents: [Key] = []
-    /// For a mount: each node's Unix time in nanoseconds until which the snapshot has that node's writes.
+    /// Only version 0.2.0 uses it, for a mount; garbage collection keeps it for that version.
     package var writers: [PeerID: Int64] = [:]
     /// Unix times in seconds.
     package var created: Int64

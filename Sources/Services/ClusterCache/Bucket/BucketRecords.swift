@@ -1,6 +1,6 @@
 internal import CacheMap
 package import CacheRecords
-package import Cluster
+internal import Cluster
 internal import ClusterModel
 package import OCI
 package import Solver
@@ -20,10 +20,10 @@ package struct BucketRecords: BucketSource {
     package let bucketKind = BucketItem.Kind.record
     private let store: RecordStore
     private let records: RecordIndex
-    private let dialer: any PeerDialer
 
-    package init(store: RecordStore, records: RecordIndex, dialer: any PeerDialer) {
-        (self.store, self.records, self.dialer) = (store, records, dialer)
+    package init(store: RecordStore, records: RecordIndex) {
+        self.store = store
+        self.records = records
     }
 
     package func addOffers(to round: inout UploadRound) async throws {
@@ -37,10 +37,6 @@ package struct BucketRecords: BucketSource {
             if used.count >= Self.recordsMax || safe.count < used.count { round.isPartial = true }
             for record in Self.worthStoring(safe, isStored: { bucket.contains(.init(.layer, $0)) }) {
                 round.offers.append(.init(try items(of: record, in: bucket), cost: record.cost))
-                for write in bucket.missingWrites(of: record.lineage) {
-                    if write.node == dialer.selfID { round.neededMounts.insert(write.mount) }
-                    if !dialer.isLive(write.node) { round.isPartial = true }
-                }
             }
             return round
         }
@@ -100,7 +96,7 @@ package struct BucketRecords: BucketSource {
             found.reads = reads
             var item = BucketItem(
                 .init(.record, key.digest),
-                version: reads.runs.isEmpty ? version : Digest.of(version.bytes + reads.encoded),
+                version: reads.isEmpty ? version : Digest.of(version.bytes + reads.encoded),
                 access: access, value: try PeerMessage.record(found).serializedBytes(), at: record.created)
             (item.contents, item.lastUsed) = (record.outputs.layers.map { .init(.layer, $0.id) }, record.lastUsed)
             return item

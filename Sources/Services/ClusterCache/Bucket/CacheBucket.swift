@@ -1,4 +1,3 @@
-package import CacheMap
 package import Cluster
 package import ClusterModel
 package import OCI
@@ -42,17 +41,6 @@ package protocol CacheBucket: AnyObject, Sendable {
 
 extension CacheBucket {
     package func isComplete(_ item: BucketItem) -> Bool { item.contents.allSatisfy(contains) }
-
-    /// Returns the writes to cache mounts in a lineage that no complete snapshot has, and records a use of the others.
-    package func missingWrites(of lineage: Lineage) -> [(mount: CacheKey, node: PeerID, time: Int64)] {
-        lineage.cacheMountWrites.filter { write in
-            let found = items(.init(.mount, write.mount.digest)).last {
-                $0.writers[write.node] ?? 0 >= write.time && isComplete($0)
-            }
-            if let found { use(found) }
-            return found == nil
-        }
-    }
 }
 
 /// A service that keeps one kind of item in the bucket.
@@ -98,8 +86,6 @@ package struct UploadRound: Sendable {
     package var isPartial = false
     /// The Unix second at which the bucket was found to have lost removals, which may cover any earlier result.
     package var removalsLost: Int64 = 0
-    /// The markers of the cache mounts whose writes on this node the offered records need.
-    package var neededMounts: Set<CacheKey> = []
 
     package init(bucket: any CacheBucket, since: Int64, isDrain: Bool, pins: LayerPins) {
         (self.bucket, self.since, self.isDrain, self.pins) = (bucket, since, isDrain, pins)

@@ -316,7 +316,7 @@ extension PeerClient {
     /// Reports to a holder that it sent wrong bytes for a layer or blob, and waits until it has verified its copy.
     ///
     /// A failure is only logged, because the holder's scrub finds the corruption too.
-    func reportCorruption(of digest: Digest, to peer: PeerID, logger: Logger) async {
+    package func reportCorruption(of digest: Digest, to peer: PeerID, logger: Logger) async {
         let request = Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(digest.bytes) }
         do {
             let _: Google_Protobuf_Empty = try await dialer.call(

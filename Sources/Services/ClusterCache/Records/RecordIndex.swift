@@ -109,8 +109,6 @@ package final class RecordIndex: RecordProvider {
         return record
     }
 
-    package func publishers(of key: CacheKey) async -> [PeerID] { await digests.publishers(of: key) }
-
     /// Records a use of a local record under all its keys.
     ///
     /// Recently used records are evicted last and published first.
@@ -219,9 +217,7 @@ package final class RecordIndex: RecordProvider {
     private func findInBucket(_ search: Search) async -> FoundRecord? {
         guard let bucket, bucket.isUsable else { return nil }
         for item in bucket.items(.init(.record, search.key.digest)) where bucket.isComplete(item) {
-            guard let record = await search.accepted(FoundRecord(item)),
-                bucket.missingWrites(of: record.lineage).isEmpty
-            else { continue }
+            guard let record = await search.accepted(FoundRecord(item)) else { continue }
             bucket.use(item)
             return record
         }

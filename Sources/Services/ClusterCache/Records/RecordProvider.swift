@@ -18,8 +18,6 @@ package protocol RecordProvider: Sendable {
         accepts: RecordIndex.Filter?
     ) async -> FoundRecord?
     func confirm(_ key: CacheKey, at peer: PeerID) async -> FoundRecord?
-    /// The nodes, including this one, that the cache map lists for a key without a record, such as a cache mount's.
-    func publishers(of key: CacheKey) async -> [PeerID]
     func isValid(_ record: FoundRecord, in scope: CacheScope) -> Bool
 
     func add(_ record: FoundRecord, key: CacheKey, aliases: [CacheKey], cost: Double, name: String) async throws

@@ -66,7 +66,7 @@ package struct ReplicationClient: Sendable {
         // The offer must fit into one message. An omitted alias only costs the target's builds a content digest.
         var runs = 0
         let aliases = aliases.prefix(ReplicaReceiver.aliasesMax).prefix {
-            runs += $0.reads.runs.count
+            runs += $0.reads.encoded.count / Lineage.entryBytes
             return runs <= aliasRunsMax
         }
         return .with {

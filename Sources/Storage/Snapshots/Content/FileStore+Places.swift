@@ -220,3 +220,11 @@ extension FileStore {
         }
     }
 }
+
+extension SnapshotError {
+    /// Whether a call failed because something on its path was created, removed or replaced.
+    fileprivate var isOfConcurrentChange: Bool {
+        guard case .system(_, _, let code) = self else { return false }
+        return [ENOENT, ENOTDIR, EISDIR, ELOOP, EEXIST, ENOTEMPTY].contains(code)
+    }
+}

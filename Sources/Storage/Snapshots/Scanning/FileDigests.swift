@@ -48,16 +48,6 @@ package struct FileDigests: Sendable {
     /// Blocks until every change of a file gives it a stamp that is not among these.
     package func waitUntilSettled() { Stamp.waitUntilSettled(digests.keys) }
 
-    /// The device and inode numbers of the files.
-    var inodes: Set<SIMD2<UInt64>> { Set(digests.keys.map { [$0.device, $0.inode] }) }
-
-    /// Returns the digests of the files whose ctime is before `seconds`, in Unix time.
-    func unchanged(since seconds: Int) -> FileDigests {
-        var older = self
-        older.digests = digests.filter { $0.key.changed[0] < seconds }
-        return older
-    }
-
     subscript(stamp: Stamp) -> ChunkedContent? {
         get { digests[stamp] }
         set { digests[stamp] = newValue }

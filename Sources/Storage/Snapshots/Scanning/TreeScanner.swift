@@ -34,13 +34,8 @@ struct TreeScanner {
     var copied = CopiedContents()
     /// Receives the checksums of the chunks that are hashed.
     var checksums: ChecksumCache?
-    /// For a tree with concurrent writers: a directory to create, into which unknown files are copied before reading.
-    ///
-    /// Paths that vanish during the scan are then omitted.
-    var spool: String?
-    /// The copies in the `spool`.
-    private(set) var spooled = FileLocations()
-    private let began = time(nil)
+    /// Fails the scan while files are read, if it returns true.
+    var isStopped: @Sendable () -> Bool = { false }
     /// The bytes of paths, link targets and attributes that still fit into a manifest.
     ///
     /// Hard links take almost no disk space, so no disk limit bounds the memory of a scan.
@@ -78,81 +73,24 @@ struct TreeScanner {
 
     init(form: Form) { self.form = form }
 
-    /// The `digests` that a later scan may rely on.
-    ///
-    /// File times are coarse, so a write just after a file was read may not change them.
-    var settledDigests: FileDigests { spool == nil ? digests : digests.unchanged(since: began - 1) }
-
     /// Scans everything below `root`; the root's own entry comes last.
     mutating func scan(_ root: FileDescriptor) throws(SnapshotError) {
         var pending: [[UInt8]] = [[]]
         while let path = pending.popLast() {
-            let directory: FileDescriptor
-            let names: [[UInt8]]
-            do throws(SnapshotError) {
-                directory = try root.directory(beneath: path)
-                names = try directory.names(display(path))
-            } catch {
-                try ignoreVanished(error)
-                continue
-            }
-            for name in names {
+            let directory = try root.directory(beneath: path)
+            for name in try directory.names(display(path)) {
                 let childPath = path.isEmpty ? name : path + [UInt8(ascii: "/")] + name
                 guard childPath.count <= LayerManifest.pathBytesMax else {
                     throw .unsupported(path: display(childPath), "its path is longer than 4,095 bytes")
                 }
                 let child = DirectoryEntry(directory: directory, name: name[...], path: childPath)
-                do { if try scan(child) { pending.append(childPath) } } catch { try ignoreVanished(error) }
+                if try scan(child) { pending.append(childPath) }
             }
         }
         guard let status = root.status else { throw .last("fstat", "/") }
         entries.append(try entry(of: DirectoryEntry(directory: root, name: [], path: []), status, isBare: false))
-        guard let spool else {
-            try addAttributes(to: readFiles(root) + uncheckedWithAttributes(root), root)
-            return linkGroups()
-        }
-        let vanished = try copyUnread(of: root, to: spool)
-        _ = try readFiles(FileDescriptor.directory(spool))
-        for file in unread {
-            if let content = digests[file.stamp] { spooled.add(content, at: file.path, in: spool) }
-        }
-        groups = groups.mapValues { $0.filter { !vanished.contains($0) } }
+        try addAttributes(to: readFiles(root) + uncheckedWithAttributes(root), root)
         linkGroups()
-        entries = entries.indices.filter { !vanished.contains($0) }.map { entries[$0] }
-    }
-
-    private func ignoreVanished(_ error: SnapshotError) throws(SnapshotError) {
-        guard spool != nil, error.isOfConcurrentChange else { throw error }
-    }
-
-    /// Replaces the unread files with copies; returns the indices of entries whose files have vanished.
-    private mutating func copyUnread(of root: FileDescriptor, to spool: String) throws(SnapshotError) -> Set<Int> {
-        try makeDirectory(spool)
-        var (copies, vanished) = ([Unread](), Set<Int>())
-        for file in unread {
-            var source: FileDescriptor?
-            do throws(SnapshotError) { source = try root.regularFile(beneath: file.path) } catch {
-                try ignoreVanished(error)
-            }
-            guard let source else {
-                vanished.formUnion([file.entry] + file.links)
-                continue
-            }
-            let target = try FileDescriptor.file("\(spool)/\(file.entry)", O_WRONLY | O_CREAT | O_EXCL, mode: 0o600)
-            guard let status = source.status else { throw .last("fstat", display(file.path)) }
-            do throws(SnapshotError) {
-                try FileContent.copy(from: source, to: target, size: Int64(status.st_size), file.path)
-            } catch {
-                // A file that was truncated meanwhile is used as far as it was copied.
-                guard case .unsupported = error else { throw error }
-            }
-            guard let size = target.status?.st_size else { throw .last("fstat", spool) }
-            let name = Array("\(file.entry)".utf8)
-            copies.append(
-                Unread(entry: file.entry, path: name, size: Int64(size), stamp: file.stamp, links: file.links))
-        }
-        unread = copies
-        return vanished
     }
 
     /// Scans one name; returns whether it is a directory to enter.
@@ -169,7 +107,7 @@ struct TreeScanner {
             return false
         }
         // Few entries have attributes, and an open descriptor shows that faster than a `/proc` path.
-        let defersAttributes = spool == nil && (type == S_IFREG || type == S_IFDIR)
+        let defersAttributes = type == S_IFREG || type == S_IFDIR
         let entry = try entry(of: child, status, isBare: defersAttributes)
         if defersAttributes, unread.last?.entry != entries.count { unchecked.append(entries.count) }
         if let why = rejectionReason?(entry) { throw .unsupported(path: entry.displayPath, why) }
@@ -260,8 +198,8 @@ struct TreeScanner {
             digests[stamp] = content
             return .file(size: size, content: content)
         }
-        // A file is read only once, even if it has hard links or a concurrent writer moves its directory.
-        let mayRecur = status.st_nlink > 1 || spool != nil
+        // A file is read only once, even if it has hard links.
+        let mayRecur = status.st_nlink > 1
         if mayRecur, let first = unreadLinks[stamp] {
             unread[first].links.append(entries.count)
         } else {
@@ -275,11 +213,12 @@ struct TreeScanner {
     /// Reads, chunks and hashes the queued files; returns the entries of those that may have extended attributes.
     private mutating func readFiles(_ root: FileDescriptor) throws(SnapshotError) -> [Int] {
         guard !unread.isEmpty else { return [] }
-        let (files, checksums, isMount) = (unread, checksums, form == .exact && spool == nil)
+        let (files, checksums, isMount, isStopped) = (unread, checksums, form == .exact, isStopped)
         let contents = Mutex([ChunkedContent?](repeating: nil, count: files.count))
         let withAttributes = Mutex<[Int]>([])
         @Sendable func read(_ index: Int, _ hash: @escaping ContentChunker.HashRanges) throws(SnapshotError) {
             let file = files[index]
+            guard !isStopped() else { throw .unsupported(path: display(file.path), "the operation was cancelled") }
             let opened = try Self.open(file.path, in: root, isMount: isMount)
             if ExtendedAttributes.exist(on: opened) != false { withAttributes.withLock { $0.append(file.entry) } }
             let content = try FileContent.chunked(

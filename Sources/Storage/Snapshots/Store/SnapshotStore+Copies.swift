@@ -9,70 +9,61 @@ package import Transfer
 ///
 /// Mounts are written in place, so they never share a file with a layer.
 extension SnapshotStore {
-    /// Stores a replica of a cache mount as a layer; a large one becomes durable shortly afterwards.
-    ///
-    /// Files that the store lacks are copied from `scans`. The caller must have pinned the layers that have the others.
+    /// Stores a scanned directory and the sources of its steps as a layer; a large one becomes durable shortly afterwards.
     ///
     /// - Throws: `SnapshotError`, also if `isStopped` becomes true.
     package func store(
-        _ replica: MountReplica, from scans: [DirectoryScan],
-        isStopped: @escaping @Sendable () -> Bool
+        _ scan: DirectoryScan, _ sources: SourceHistory, isStopped: @escaping @Sendable () -> Bool
     ) throws -> LayerDescriptor {
         // The mount's directory has been charged for these files.
         let staged = try DiskWrite.$account.withValue(nil) { try StagedLayer(in: self) }
         defer { staged.remove() }
-        let index = LayerEntry(path: MountReplica.indexName, mode: 0o600, kind: try staged.add(replica.encodedIndex))
-        let whole = try layerManifest(replica.entries + [index])
-        var sources = FileLocations()
-        for scan in scans { sources.add(scan.files) }
-        try staged.copyMissing(of: whole, from: sources, isStopped: isStopped)
+        let index = LayerEntry(path: LayerManifest.mountIndexName, mode: 0o600, kind: try staged.add(sources.encoded))
+        let whole = try layerManifest(scan.manifest.entries + [index])
+        try staged.copyMissing(of: whole, from: scan.files, isStopped: isStopped)
         return try staged.seal(whole, defersSync: true)
     }
 
-    /// Reads the replica stored in the layer of `whole`; the pinned layer `holder` contains at least its index file.
-    ///
-    /// - Throws: `SnapshotError.corruptLayer` if the index is missing, damaged or malformed.
-    package func replica(of whole: LayerManifest, indexIn holder: Digest) throws -> MountReplica {
-        guard case .file(let size, let content) = whole.entry(at: MountReplica.indexName)?.kind,
+    /// Reads the sources in the pinned layer of a snapshot; they are empty if it is damaged or of another version.
+    package func sources(in layer: Digest) -> SourceHistory {
+        let name = LayerManifest.mountIndexName
+        guard case .file(let size, let content)? = try? manifest(of: layer).entry(at: name)?.kind,
             size <= LayerManifest.encodedBytesMax
-        else { throw SnapshotError.corruptLayer(holder, "the index of a cache mount is missing") }
+        else { return SourceHistory() }
         var index: [UInt8] = []
-        try LayerFileReader(holder, in: self).read(
-            MountReplica.indexName, size: size, content: content, range: 0..<size
-        ) {
-            index += $0
-        }
-        do { return try MountReplica(whole, index: index) } catch {
-            throw SnapshotError.corruptLayer(holder, "the index of a cache mount is malformed: \(error)")
-        }
+        try? LayerFileReader(layer, in: self).read(name, size: size, content: content, range: 0..<size) { index += $0 }
+        return (try? SourceHistory(decoding: index)) ?? SourceHistory()
     }
 
-    /// Updates the directory at `path` from the tree `old` to that of a pinned layer, even while steps use it.
+    /// Makes the directory at `path`, which nothing uses, equal to the snapshot in a pinned layer.
     ///
-    /// `staging` is an empty directory on the same file system.
+    /// `staging` is an empty directory on the same file system. `known` are digests of the directory's present files.
     ///
-    /// - Returns: the digests of the files that were written.
+    /// - Returns: the digests of its files.
     /// - Throws: `SnapshotError`, also if `isStopped` becomes true; `.corruptLayer` if a file of the layer is damaged.
-    package func patch(
-        _ path: String, from old: [LayerEntry], to layer: Digest, staging: String,
+    package func restore(
+        _ path: String, from layer: Digest, known: FileDigests, staging: String,
         isStopped: @escaping @Sendable () -> Bool
     ) throws -> FileDigests {
-        let stored = try manifest(of: layer)
-        let patch = try DirectoryPatch(
-            of: path, from: layerManifest(old),
-            to: layerManifest(stored.entries.filter { $0.path != MountReplica.indexName }))
-        try LayerMaterializer(
-            manifest: layerManifest(patch.staged), layer: layer, store: self,
-            isStopped: isStopped
-        ).make(in: staging)
-        return try patch.apply(from: staging)
+        let old = try DirectoryScan(of: path, known: known, isStopped: isStopped)
+        let new = try layerManifest(manifest(of: layer).entries.filter { $0.path != LayerManifest.mountIndexName })
+        guard new.entry(at: [])?.isDirectory == true else { throw SnapshotError.corruptLayer(layer, "it has no root") }
+        let patch = try DirectoryPatch(of: path, from: old.manifest, to: new)
+        try LayerMaterializer(manifest: layerManifest(patch.staged), layer: layer, store: self, isStopped: isStopped)
+            .make(in: staging)
+        var digests = try patch.apply(from: staging, removing: old.sockets)
+        digests.add(old.digests)
+        return digests
     }
 }
 
 extension LayerManifest {
+    /// The file in the root of a snapshot's layer that holds its `SourceHistory`; steps never see it.
+    static let mountIndexName = Array(".peerbuild-mount-index".utf8)
+
     /// Whether the layer has the index file that `SnapshotStore.store` writes.
     var isMountSnapshot: Bool {
-        entry(at: MountReplica.indexName).map { $0.mode == 0o600 && $0.modified == FileTime() } ?? false
+        entry(at: Self.mountIndexName).map { $0.mode == 0o600 && $0.modified == FileTime() } ?? false
     }
 }
 
@@ -82,7 +73,8 @@ extension LayerManifest {
 func buildLayerManifest(_ entries: [LayerEntry]) throws(SnapshotError) -> LayerManifest {
     let manifest = try layerManifest(entries)
     guard !manifest.isMountSnapshot else {
-        throw .unsupported(path: display(MountReplica.indexName), "its name is reserved for cache mounts; rename it")
+        throw .unsupported(
+            path: display(LayerManifest.mountIndexName), "its name is reserved for cache mounts; rename it")
     }
     return manifest
 }

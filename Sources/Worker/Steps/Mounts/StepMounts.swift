@@ -61,15 +61,15 @@ final class StepMounts {
 
     /// Adds all mounts except the root; `all` must list parents first.
     func add(
-        _ all: [Pb_Mount], caches: [Int: CacheMounts.Lease], secrets: Secrets
+        _ all: [Pb_Mount], caches: [Int: String], secrets: Secrets
     ) throws {
         for (position, mount) in all.enumerated() {
             let nested = all.contains { Self.isBelow(Self.components($0.dest), Self.components(mount.dest)) }
             switch mount.mountType {
             case .bind: try addBind(mount, hasNested: nested)
             case .cache:
-                guard let lease = caches[position] else { preconditionFailure("no lease for cache mount \(position)") }
-                append(bind(lease.path, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), content: lease.path)
+                guard let path = caches[position] else { preconditionFailure("no lease for cache mount \(position)") }
+                append(bind(path, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), content: path)
                 contents[contents.count - 1].isCache = true
             case .tmpfs: addTmpfs(mount)
             case .secret: try addSecret(mount, position, secrets)

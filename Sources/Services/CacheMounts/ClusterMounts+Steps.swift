@@ -1,0 +1,208 @@
+internal import Authorization
+internal import CacheMap
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+package import Interfaces
+internal import LLB
+internal import OCI
+internal import Solver
+internal import Synchronization
+internal import Tasks
+package import Transfer
+package import Worker
+
+/// Gives steps their directories.
+extension ClusterMounts: CacheMountProvider {
+    /// Substrings of the ids of well-known caches whose tools compare content or versions, never modification times.
+    private static let contentKeyedCaches = [
+        "go-build", "pkg/mod", "cache/apt", "lib/apt", "cache/apk", "cache/dnf", "cache/yum", "cache/pip", "cache/uv",
+        ".npm", "pnpm", "yarn", ".m2", ".gradle", ".nuget", "cargo/registry", "cargo/git", "ccache",
+    ]
+
+    private struct Grant: Sendable {
+        let use: CacheMountUse
+        let request: BranchRequest
+        let branch: BranchID
+    }
+
+    package func acquire(
+        _ uses: [CacheMountUse], sources: StepSources, context: OperationContext
+    ) async throws -> CacheMountLease {
+        let step = change(isQuiet: true) { state in
+            state.stepCount += 1
+            return state.stepCount
+        }
+        let project = context.build?.project ?? 0
+        let user = MountUser(
+            build: Digest.of((context.build?.id.rawValue ?? "step \(dialer.selfID) \(step)").utf8).firstWord,
+            project: project,
+            step: Digest.of("\(project) \(sources.command) \(Platform.host.architecture)".utf8).firstWord)
+        var (lease, grants, unlocks) = (CacheMountLease(), [Grant](), [@Sendable () -> Void]())
+        do {
+            for use in uses where settings.isSingleBranch(use.id) { unlocks.append(try await lock(use, context)) }
+            var finder = BranchFinder(mounts: self, uses: uses, context: context)
+            for use in uses {
+                let (request, branch, line) = try await finder.directory(for: use, step: step, user: user)
+                grants.append(Grant(use: use, request: request, branch: branch))
+                lease.branches.append(line)
+            }
+            try Task.checkCancellation()
+        } catch {
+            handle(.released(step: step))
+            for unlock in unlocks { unlock() }
+            throw error
+        }
+        lease.paths = grants.map { storage.path(of: $0.branch) }
+        lease.writes = await begin(grants, step: step, sources: sources, context)
+        let announced = grants.filter(\.use.writes).map { announce($0.request.mount, project: project) }
+        lease.discard = { [self, grants] path in
+            for grant in grants where storage.path(of: grant.branch) == path {
+                handle(.discarded(grant.branch))
+                context.warn(
+                    grant.use.id, "has exceeded the step's disk limit, and starts again from its last snapshot or empty"
+                )
+            }
+        }
+        lease.release = { [self, grants, unlocks] in
+            for grant in grants {
+                storage.stepEnded(in: grant.branch, text: grant.use.text, sources: grant.use.writes ? sources : nil)
+            }
+            change { [now = clock.elapsed] in
+                $0.secretUses[step] = nil
+                $0.table.handle(.released(step: step), at: now)
+            }
+            // The next build must find these writes, on any node.
+            for published in announced where published.outcome == nil {
+                _ = try? await withTimeout(Self.quorumTimeout, clock: clock) { try await published.value }
+            }
+            for grant in grants where grant.request.isSingleBranch && grant.use.writes {
+                await replicate(singleBranch: grant, context)
+            }
+            for unlock in unlocks { unlock() }
+        }
+        return lease
+    }
+
+    /// Gives a single-branch mount a replica before its step ends, so that the next step has the writes if this node fails.
+    private func replicate(singleBranch grant: Grant, _ context: OperationContext) async {
+        guard !dialer.peersInService.isEmpty, !settings.isLocal(grant.use.id), !Task.isCancelled else { return }
+        await save(grant.branch)
+        do {
+            if let failure = table[grant.branch]?.failure { throw VertexFailure(failure.reason) }
+            _ = try await replicate(grant.branch, isUrgent: true)
+        } catch {
+            context.warn(grant.use.id, "has no replica, so this step's writes are lost if its node fails: \(error)")
+        }
+    }
+
+    /// Adds a step's writes to the histories of its branches, and returns them.
+    private func begin(
+        _ grants: [Grant], step: Int, sources: StepSources, _ context: OperationContext
+    ) async -> [MountWrite] {
+        let (now, time) = (clock.elapsed, unixMilliseconds)
+        let (writes, wereSynced) = change { state in
+            let wereSynced = grants.filter { $0.use.writes && state.table[$0.branch]?.record.isSynced == true }
+            let writes = grants.compactMap {
+                state.table.begin(
+                    $0.request, in: $0.branch, mount: $0.use.hash, at: now, unixMilliseconds: time)
+            }
+            state.secretUses[step] = context.secretUse
+            state.propagateMarks()
+            return (writes, wereSynced)
+        }
+        for grant in wereSynced { await storage.flushState(of: grant.branch) }
+        for grant in grants where grant.use.writes {
+            let paths = storage.stepBegan(in: grant.branch, sources: sources)
+            guard let first = paths.first, !Self.contentKeyedCaches.contains(where: { grant.use.id.contains($0) })
+            else {
+                continue
+            }
+            let more = paths.count > 1 ? " (and \(paths.count - 1) more)" : ""
+            context.warn(
+                grant.use.id,
+                "may hold outputs of other sources: \(first)\(more) differs from the last run of this command, but its "
+                    + "modification time is older than that run. Tools that compare times (make, ninja, Cargo) will not "
+                    + "rebuild it. Give each branch its own mount (id=NAME-$BRANCH), or use sharing=locked and touch the "
+                    + "sources in this step")
+        }
+        return writes
+    }
+
+    /// Returns a step's mount, and then those of its ancestor scopes up to the first one that was reset.
+    func sources(of use: CacheMountUse, _ context: OperationContext) -> [BranchRequest.Source] {
+        var sources: [BranchRequest.Source] = []
+        for scope in context.scope.readable {
+            let mount = MountName(
+                id: use.id, rootKey: use.rootKey, scope: scope,
+                revocation: invalidations.table.revocationGeneration(in: scope))
+            let allowsSecrets =
+                scope == context.scope
+                || context.build?.secretSharingScopes.contains(scope) == true
+                    && settings.scopes.sharesSecretResults(of: scope)
+            let generation = generation(of: mount.key)
+            sources.append(BranchRequest.Source(mount: mount, generation: generation, allowsSecrets: allowsSecrets))
+            if generation != MountGeneration() || settings.isLocal(use.id) { break }
+        }
+        return sources
+    }
+
+    /// Starts a new generation of a mount, unless this build has done so; returns whether it has started one.
+    func reset(_ key: Digest, by build: UInt64) async -> Bool {
+        let time = unixMilliseconds
+        let entries = await resets.update { table in
+            let old = table[key.hex]?.generation ?? MountGeneration()
+            let new = old.reset(by: build, unixMilliseconds: time)
+            return new == old ? [] : [MountReset(key: key.hex, generation: new)]
+        }
+        // Without a quorum, the build fails when it publishes its invalidations.
+        if !entries.isEmpty { try? await resets.publish(entries) }
+        return !entries.isEmpty
+    }
+
+    /// Acquires a mount's cluster-wide lock, and returns a function that releases it.
+    private func lock(_ use: CacheMountUse, _ context: OperationContext) async throws -> @Sendable () -> Void {
+        guard !dialer.livePeerIDs.isEmpty, !settings.isLocal(use.id) else { return {} }
+        let key = Lineage.marker("lock of a cache mount", context.scope.storageKey(use.rootKey).hex)
+        let lock = MountLock(claims: claims, key: key)
+        let notice = "waiting for the cache mount \(use.id), which one step at a time uses in the cluster"
+        let granted = try await WaitNotice.during(notice, context.progress, clock: clock) { _ in
+            try await lock.acquire()
+        }
+        let end = Promise<Void>()
+        jobs.start { await lock.hold(granted) { try? await end.value } }
+        return { end.fulfil(()) }
+    }
+}
+
+extension ClusterMounts.State {
+    /// Gives every running step the marks of its directories, and every directory those of the steps that can write to it.
+    ///
+    /// A step can copy a secret from one of its mounts to another, so this repeats until nothing changes.
+    fileprivate mutating func propagateMarks() {
+        var hasChanged = true
+        while hasChanged {
+            hasChanged = false
+            for branch in table.branches where !branch.holders.isEmpty {
+                let writers = branch.holders.filter(\.writes).compactMap { secretUses[$0.step] }
+                let mark = writers.reduce(branch.history.mark) { $0.union($1.mark) }
+                table.update(branch.id) { $0.record.directory?.mark = mark }
+                for use in branch.holders.compactMap({ secretUses[$0.step] }) where !use.received.covers(mark) {
+                    use.receive(mark)
+                    hasChanged = true
+                }
+            }
+        }
+    }
+}
+
+extension CacheMountUse {
+    /// `MountWrite.mount`.
+    var hash: UInt64 { MountWrite.mount(id: id, key: rootKey) }
+}
+
+extension OperationContext {
+    func warn(_ mount: String, _ text: String) {
+        log(2, Array("peerbuild: warning: cache mount \(mount) \(text)\n".utf8))
+    }
+}

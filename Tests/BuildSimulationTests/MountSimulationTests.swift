@@ -1,0 +1,53 @@
+import BuildSimulation
+import SeedFixtures
+import Testing
+
+/// Builds whose steps all use one cache mount, on the real shells; `MountChecker` has the invariants.
+@Suite struct MountSimulationTests {
+    private static let overlapping = "build:0 build:1 build:2 build:5 build:4 build:9"
+    private static let sequential = "rebuild:4 rebuild:9 rebuild:0 rebuild:14 rebuild:1 rebuild:19 rebuild:24"
+
+    private func outcome(
+        _ script: String, _ sharing: BuildRun.CacheMounts.Sharing, seed: UInt64 = 1, defect: BuildRun.Defect? = nil
+    ) throws -> BuildOutcome {
+        var run = BuildRun(seed: seed, nodes: 4)
+        run.cacheMounts = BuildRun.CacheMounts(sharing)
+        run.defect = defect
+        return try run.run(#require(BuildScript(script)))
+    }
+
+    @Test(arguments: BuildRun.CacheMounts.Sharing.allCases, [overlapping, sequential])
+    func `without faults no step starts twice, and each sees the writes that it must`(
+        sharing: BuildRun.CacheMounts.Sharing, script: String
+    ) throws {
+        for seed in UInt64(0)..<3 {
+            let outcome = try outcome(script, sharing, seed: seed)
+            #expect(outcome.violations == [], "seed \(seed)")
+            #expect(outcome.images == script.split(separator: " ").count && outcome.mountSteps > outcome.images)
+        }
+    }
+
+    @Test(arguments: BuildRun.CacheMounts.Sharing.allCases, [false, true])
+    func `kills, partitions, failed snapshots, scopes and resets cost only cache hits`(
+        sharing: BuildRun.CacheMounts.Sharing, hasBucket: Bool
+    ) throws {
+        for seed in withCommitSeeds(0..<2) {
+            var run = BuildRun(seed: seed, nodes: 4)
+            run.cacheMounts = BuildRun.CacheMounts(sharing, hasBucket: hasBucket)
+            let script = BuildScript(seed: seed, nodes: 4, builds: 5, hasFaults: true)
+            #expect(try run.run(script).violations == [], "seed \(seed): \(script)")
+        }
+    }
+
+    @Test(arguments: [
+        (BuildRun.Defect.mergesBranches, "exact:"), (.noRequiredWrites, "contained:"), (.noMountSearch, "latest:"),
+        (.noLocks, "locked:"), (.noSnapshots, "twice:"),
+    ])
+    func `a planted defect violates its invariant`(defect: BuildRun.Defect, invariant: String) throws {
+        let script = defect == .noMountSearch ? Self.sequential : Self.overlapping + " " + Self.sequential
+        let isFound = try (UInt64(0)..<8).contains { seed in
+            try outcome(script, .locked, seed: seed, defect: defect).violations.contains { $0.hasPrefix(invariant) }
+        }
+        #expect(isFound)
+    }
+}

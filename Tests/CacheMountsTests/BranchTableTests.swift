@@ -1,0 +1,130 @@
+import ClusterModel
+import LLB
+import OCI
+import Testing
+
+@testable import CacheMounts
+
+/// The choice of a branch on one node; `MountSimulationTests` has clusters and faults.
+@Suite struct BranchTableTests {
+    private static let mount = MountName(key: .of([1]), id: "/c", scope: .root)
+
+    /// A table whose snapshots and copies succeed at once.
+    private struct Node {
+        var table = BranchTable(selfID: PeerID(rawValue: 1), settings: MountSettings(), found: [], seed: 1, at: .zero)
+        var now = Duration.zero
+        private var steps = 0
+
+        func request(
+            build: UInt64, _ sharing: Pb_CacheSharingOpt = .locked, required: [MountWrite] = []
+        ) -> BranchRequest {
+            var request = BranchRequest(
+                step: steps + 1, user: MountUser(build: build, project: 100, step: 200),
+                sources: [.init(mount: mount, generation: MountGeneration(), allowsSecrets: true)], sharing: sharing)
+            request.requirements.required = required
+            return request
+        }
+
+        mutating func choose(_ request: BranchRequest, waitingSince: Duration? = nil) -> BranchDecision {
+            var search = BranchSearch()
+            (search.depth, search.waitingSince) = (.all, waitingSince)
+            return table.choose(for: request, &search, at: now)
+        }
+
+        mutating func begin(
+            _ request: BranchRequest, waitingSince: Duration? = nil
+        ) throws -> (branch: BranchID, write: MountWrite) {
+            steps += 1
+            var granted: BranchID?
+            if case .granted(let id, _, _) = choose(request, waitingSince: waitingSince) { granted = id }
+            let id = try #require(granted)
+            table.handle(.restored(id), at: now)
+            let write = table.begin(request, in: id, mount: 1, at: now, unixMilliseconds: 0)
+            return (id, try #require(write))
+        }
+
+        /// Runs a step for ten seconds.
+        mutating func run(_ request: BranchRequest) throws -> (branch: BranchID, write: MountWrite) {
+            let step = try begin(request)
+            now += .seconds(10)
+            table.handle(.released(step: request.step), at: now)
+            return step
+        }
+
+        mutating func save(_ id: BranchID) {
+            table.handle(.snapshotWanted(id), at: now)
+            table.handle(.snapshotStored(id, LayerDescriptor(id: .of([2]), bytes: 0)), at: now)
+        }
+    }
+
+    @Test func `a locked step waits for another build only as long as an empty directory would cost`() throws {
+        var node = Node()
+        let first = try node.run(node.request(build: 1))
+        #expect(try node.begin(node.request(build: 2)).branch == first.branch)
+        #expect(
+            node.choose(node.request(build: 3))
+                == .wait(.seconds(10), holder: PeerID(rawValue: 1), isForSnapshot: false))
+        let since = node.now
+        node.now += .seconds(10)
+        #expect(try node.begin(node.request(build: 3), waitingSince: since).branch != first.branch)
+    }
+
+    @Test func `a step that would wait starts from the snapshot, which lacks the running step's write`() throws {
+        var node = Node()
+        let first = try node.run(node.request(build: 1))
+        node.save(first.branch)
+        let (second, third) = (try node.begin(node.request(build: 2)), try node.begin(node.request(build: 3)))
+        let history = try #require(node.table[third.branch]).history
+        #expect(third.branch != second.branch && history.contains(first.write) && !history.contains(second.write))
+    }
+
+    @Test func `of two diverged writes, the older one is missing`() throws {
+        var node = Node()
+        let requests = [node.request(build: 1, .private)]
+        let first = try node.begin(requests[0])
+        let second = try node.run(node.request(build: 2, .private))
+        node.table.handle(.released(step: requests[0].step), at: node.now)
+        #expect(node.choose(node.request(build: 3, required: [second.write, first.write])) == .missing([first.write]))
+        node.save(first.branch)
+        #expect(try node.begin(node.request(build: 3, required: [first.write])).branch == first.branch)
+    }
+
+    @Test func `no snapshot is taken while a step writes`() throws {
+        var node = Node()
+        node.table.isShared = true
+        let request = node.request(build: 1, .shared)
+        let (hanging, _) = (try node.begin(request), try node.run(node.request(build: 1, .shared)))
+        node.now += .seconds(3_600)
+        for event in [BranchTable.Event.snapshotWanted(hanging.branch), .timer(hanging.branch, .snapshot)] {
+            node.table.handle(event, at: node.now)
+        }
+        #expect(!node.table.effects.contains(.takeSnapshot(hanging.branch)))
+        // New builds avoid the directory, so that it gets a snapshot when the step ends.
+        #expect(try node.begin(node.request(build: 2, .shared)).branch != hanging.branch)
+        node.table.handle(.released(step: request.step), at: node.now)
+        node.table.handle(.timer(hanging.branch, .snapshot), at: node.now + .seconds(1))
+        #expect(node.table.effects.contains(.takeSnapshot(hanging.branch)))
+    }
+
+    @Test func `a forgotten write counts as not contained, and one that steps require is not forgotten`() {
+        let writes = (1...5_000).map { MountWrite(mount: 1, writer: $0, number: 1) }
+        var history = MountHistory()
+        for write in writes {
+            history.append(write, by: MountUser(build: 1, project: 2, step: 3), required: [writes[0]], at: 0)
+        }
+        #expect(history.contains(writes[0]) && !history.contains(writes[1]) && history.contains(writes[4_999]))
+    }
+
+    @Test func `records and offers survive their encoding, and no truncation decodes`() throws {
+        var node = Node()
+        node.save(try node.run(node.request(build: 1)).branch)
+        let record = node.table.branches[0].record
+        #expect(try BranchRecord(decoding: record.encoded) == record)
+        let offer = try #require(node.table.offers(of: [Self.mount.key], at: node.now).first)
+        let message = BranchMessage(kind: .replicate(Self.mount, offer, isUrgent: true))
+        let bytes = message.encoded
+        #expect(try BranchMessage(decoding: bytes, from: offer.holder) == message)
+        #expect(
+            bytes.indices.allSatisfy { (try? BranchMessage(decoding: Array(bytes[..<$0]), from: offer.holder)) == nil })
+    }
+}
