@@ -34,10 +34,10 @@ struct MountModel {
                     $0.action.instruction == execution.action.instruction
                 })
             else { return false }
-            let later = history.instructions(onTopOf: [execution.action.instruction]).subtracting([
-                execution.action.instruction
-            ])
-            return needed.contains { $0.mount?.sharing == sharing && later.contains($0.id) }
+            return needed.contains {
+                $0.mount?.sharing == sharing && $0.id != execution.action.instruction
+                    && history.ancestry(of: $0.id) { _ in true }.contains(execution.action.instruction)
+            }
         }
         return Set(repaired.map(\.action.instruction))
     }
