@@ -2,7 +2,7 @@
 
   1  a fresh checkout of the next commit: COPY, RUN and push, at the next node
   2  a fresh checkout of the same commit, at another node
-  3  three small steps on a large cache mount
+  3  three small steps on a large cache mount; filling a mount with 400 MB and compiling
   4  the time between two steps, after pip install and after 50,000 small files
   5  a cold node until the first RUN, also at 400 Mbit/s
   6  COPY --from of Go's tree
@@ -141,8 +141,10 @@ class Bench:
         self.base_layers = {layer["digest"]: None for layer in manifest_of(
             f"http://{REGISTRY}/v2/base", self.base.split("@")[1])["layers"]}
 
-    def rootless_launcher(self, root, key):
-        """Gives a node's files to the user of --rootless, and returns the command prefix that runs it as that user."""
+    def launcher(self, stack, side, root, key):
+        """Returns the prefix of a daemon's command. The files of a rootless node are given to its user."""
+        if side != ROOTLESS:
+            return []
         user = self.options.rootless
         root.mkdir(exist_ok=True)
         run("chown", f"{user.pw_uid}:{user.pw_gid}", root, key)
@@ -171,8 +173,7 @@ class Bench:
                 run("mkfs.ext4", "-q", "-i", "4096", f"{root}.img")
                 run("mount", "--mkdir", "-o", "loop", f"{root}.img", root)
                 stack.callback(run, "umount", "--lazy", root)
-            if side == ROOTLESS:
-                command = self.rootless_launcher(root, key) + command
+            command = self.launcher(stack, side, root, key) + command
             builder = f"{name}-{port}"
             run(self.options.buildx, "create", "--name", builder, "--driver", "remote", address)
             process = start(stack, folder / f"{name}.log", command + ["--root", root, "--addr", address],
@@ -336,6 +337,15 @@ class Bench:
                              lambda side: self.timed(daemons[side][0]), is_warm_up)
             steps("find /cache -type f -exec sha256sum {} + | sort >/listing")
             self.push_and_compare(daemons, "mount")
+            for number, _ in self.rounds(0):
+                mount = f"RUN --mount=type=cache,id=fill-{number},target=/cache"
+                self.dockerfile(
+                    f"FROM {self.base}",
+                    f"{mount} cp -a /usr/local/go /cache && head -c 170M /dev/urandom >/cache/random-{number}",
+                    f"{mount} GOCACHE=/cache/build CGO_ENABLED=0 /cache/go/bin/go build -o /server "
+                    "/cache/go/src/net/http/triv.go")
+                self.measure([Kind("... filling 400 MB and compiling a Go server, s", 1.0)],
+                             lambda side: self.timed(daemons[side][0]))
 
     def between_steps(self):
         packages = self.inputs / "packages"
