@@ -54,7 +54,7 @@ extension BranchTable {
             return take(best, for: request, skipping: dropped, &search, at: now)
         }
         let holder = best.offer?.holder ?? selfID
-        switch patience(for: best, or: fallback, request) {
+        switch action(whenBusy: best, or: fallback, request) {
         case .join: return take(best, for: request, skipping: nil, &search, at: now)
         case .move: return .move(holder)
         case .wait(let limit):
@@ -213,7 +213,8 @@ extension BranchTable {
             && branches.count { $0.id.key == branch.id.key && $0.hasWriters } < Self.busyDirectoriesMax
     }
 
-    private enum Patience {
+    /// What a step does when it cannot get its best option at once.
+    private enum BusyAction {
         /// Use the busy directory, because no other state has the writes.
         case join
         case move
@@ -221,7 +222,7 @@ extension BranchTable {
         case wait(Duration?)
     }
 
-    private func patience(for best: Option, or fallback: Option?, _ request: BranchRequest) -> Patience {
+    private func action(whenBusy best: Option, or fallback: Option?, _ request: BranchRequest) -> BusyAction {
         // Without a preferred write, its step would run again for a later one.
         let loses = request.requirements.preferred.contains {
             best.history.contains($0) && fallback?.history.contains($0) != true
