@@ -35,7 +35,8 @@ import Testing
             var run = BuildRun(seed: seed, nodes: 4)
             run.cacheMounts = BuildRun.CacheMounts(sharing, hasBucket: hasBucket)
             let script = BuildScript(seed: seed, nodes: 4, builds: 5, hasFaults: true)
-            #expect(try run.run(script).violations == [], "seed \(seed): \(script)")
+            let violations = try run.run(script).violations
+            #expect(violations == [], "seed \(seed): \(script)")
         }
     }
 
