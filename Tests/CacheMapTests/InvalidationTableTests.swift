@@ -7,7 +7,7 @@ import Testing
     private static func key(_ number: Int) -> CacheKey { CacheKey(Digest.of(Array("key \(number)".utf8))) }
 
     private static func entry(_ number: Int, _ generation: Int64) -> Invalidation {
-        Invalidation(key: key(number), generation: generation, holder: nil)
+        Invalidation(key: key(number), generation: generation, reason: .revoked)
     }
 
     private static func lineage(_ runs: (key: Int, generation: Int64, id: Int64)...) -> Lineage {
@@ -44,7 +44,9 @@ import Testing
 
     @Test func `every node keeps the same one of two invalidations with one generation`() throws {
         let revocation = Self.entry(1, 5)
-        let refreshes = [1, 2].map { Invalidation(key: Self.key(1), generation: 5, holder: PeerID(rawValue: $0)) }
+        let refreshes = [1, 2].map {
+            Invalidation(key: Self.key(1), generation: 5, reason: .replaced(by: PeerID(rawValue: $0)))
+        }
         for (versions, winner) in [(refreshes, refreshes[1]), (refreshes + [revocation], revocation)] {
             for order in [versions, versions.reversed()] {
                 var table = InvalidationTable()
@@ -57,7 +59,7 @@ import Testing
     private static func entries(_ numbers: ClosedRange<Int>, in path: String) throws -> [Invalidation] {
         let scope = try #require(CacheScope(path))
         return numbers.map {
-            Invalidation(key: key($0).scoped(scope), generation: Int64($0), holder: nil, scope: scope)
+            Invalidation(key: key($0).scoped(scope), generation: Int64($0), reason: .revoked, scope: scope)
         }
     }
 

@@ -63,7 +63,7 @@ import Testing
         #expect(try node.begin(node.request(build: 2)).branch == first.branch)
         #expect(
             node.choose(node.request(build: 3))
-                == .wait(.seconds(10), holder: PeerID(rawValue: 1), isForSnapshot: false))
+                == .wait(.seconds(10), holder: .node(PeerID(rawValue: 1)), isForSnapshot: false))
         let since = node.now
         node.now += .seconds(10)
         #expect(try node.begin(node.request(build: 3), waitingSince: since).branch != first.branch)
@@ -123,8 +123,10 @@ import Testing
         let offer = try #require(node.table.offers(of: [Self.mount.key], at: node.now).first)
         let message = BranchMessage(kind: .replicate(Self.mount, offer, isUrgent: true))
         let bytes = message.encoded
-        #expect(try BranchMessage(decoding: bytes, from: offer.holder) == message)
+        #expect(try BranchMessage(decoding: bytes, from: PeerID(rawValue: 1)) == message)
         #expect(
-            bytes.indices.allSatisfy { (try? BranchMessage(decoding: Array(bytes[..<$0]), from: offer.holder)) == nil })
+            bytes.indices.allSatisfy {
+                (try? BranchMessage(decoding: Array(bytes[..<$0]), from: PeerID(rawValue: 1))) == nil
+            })
     }
 }

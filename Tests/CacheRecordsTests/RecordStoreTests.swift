@@ -44,6 +44,18 @@ private final class StoredCount: Sendable {
         }
     }
 
+    @Test func `the mark of a record's sources survives a restart, and is replaced with the record`() throws {
+        try withScratch { path in
+            var marked = record(1)
+            marked.sourceMark = AccessMark()
+            try RecordStore(path: path).store(marked, aliases: [key(2)])
+            let store = try RecordStore(path: path)
+            #expect(try [key(1), key(2)].map { try store.record(for: $0) } == [marked, marked])
+            try store.store(record(1), aliases: [])
+            #expect(try store.record(for: key(1)) == record(1))
+        }
+    }
+
     @Test func `a record is found by its key and its aliases, also after reopening`() throws {
         try withScratch { path in
             do {

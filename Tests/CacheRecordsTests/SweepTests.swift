@@ -40,7 +40,7 @@ import Testing
         try store.addAlias(key(2), to: key(1_000))
         try store.addAlias(key(3), reads: lineage([1]), to: key(1_001))
         try store.addAlias(key(4), reads: lineage([9]), to: key(1_001))
-        let deleted = try store.sweep(table([Invalidation(key: key(1), generation: 7, holder: nil)]))
+        let deleted = try store.sweep(table([Invalidation(key: key(1), generation: 7, reason: .revoked)]))
         #expect(Set(deleted) == Set(([2, 3] + stride(from: 1_000, to: 1_600, by: 2)).map(key)))
         #expect(try Set(store.allKeys()) == Set(([4] + stride(from: 1_001, to: 1_600, by: 2)).map(key)))
     }
@@ -55,7 +55,7 @@ import Testing
             #expect(try store.record(for: key(3).scoped(scope))?.scope == scope)
         }
         let invalidated = [key(1).scoped(scopes[1]), key(9).scoped(scopes[3])]
-        _ = try store.sweep(table(invalidated.map { Invalidation(key: $0, generation: 7, holder: nil) }))
+        _ = try store.sweep(table(invalidated.map { Invalidation(key: $0, generation: 7, reason: .revoked) }))
         #expect(try Set(store.allKeys()) == [key(2), key(3), key(2).scoped(scopes[3])])
     }
 

@@ -49,7 +49,8 @@ struct FormerInvalidationsTests {
             var selection = ResultSelection()
             (selection.since, selection.before) = (5, 9)
             let scope = try #require(CacheScope("shop"))
-            let refresh = Invalidation(key: Self.key, generation: 70, holder: PeerID(rawValue: .max), scope: scope)
+            let refresh = Invalidation(
+                key: Self.key, generation: 70, reason: .replaced(by: PeerID(rawValue: .max)), scope: scope)
             let stored = try Invalidations(
                 maps: node.separateMaps(in: node.settings.root), users: ResultUsers(), seed: 0)
             for table in [stored.table, peer.records.invalidations.table] {

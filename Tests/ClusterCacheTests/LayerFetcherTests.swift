@@ -82,7 +82,7 @@ struct LayerFetcherTests {
             let held = LayerPins(puller.parts.snapshots)
             defer { held.release() }
             for layer in chain.layers { #expect(!holder.records.isLeased(layer.id)) }
-            let input = Assignment.Input(chain: chain, holders: [holder.selfID])
+            let input = Assignment.Input(chain: chain, holders: [.node(holder.selfID)])
             let tree = try await fetcher(of: puller, dialer, period: .milliseconds(20))
                 .hold(SnapshotSelection(tree: input, selections: nil), in: held)
             #expect(tree == chain && chain.layers.allSatisfy { puller.parts.snapshots.contains($0.id) })
@@ -110,7 +110,8 @@ struct LayerFetcherTests {
             }
             let held = LayerPins(puller.parts.snapshots)
             defer { held.release() }
-            try await fetcher(of: puller, dialer, period: .seconds(8)).hold(chain, from: [holder.selfID], in: held)
+            try await fetcher(of: puller, dialer, period: .seconds(8)).hold(
+                chain, from: [.node(holder.selfID)], in: held)
             #expect(chain.layers.allSatisfy { puller.parts.snapshots.contains($0.id) })
         }
     }
@@ -124,8 +125,8 @@ struct LayerFetcherTests {
             let (atBoth, atFar) = (try layer("both", at: near), try layer("far", bytes: 9, at: far))
             let held = [far, puller].map { LayerPins($0.parts.snapshots) }
             defer { for pins in held { pins.release() } }
-            try await far.fetcher.hold(atBoth, from: [near.selfID], in: held[0])
-            let (holders, pulls) = ([far.selfID, near.selfID], "services.layer.streamsAccepted")
+            try await far.fetcher.hold(atBoth, from: [.node(near.selfID)], in: held[0])
+            let (holders, pulls) = ([far.selfID, near.selfID].map(Holder.node), "services.layer.streamsAccepted")
             try await puller.fetcher.hold(atBoth, from: holders, in: held[1])
             #expect(await far.links().counters[pulls] ?? 0 == 0)
             try await puller.fetcher.hold(atFar, from: holders, in: held[1])
@@ -195,7 +196,7 @@ struct LayerFetcherTests {
             let fetcher = fetcher(of: node, dialer, period: LeaseRenewal.defaultInterval)
             let prefetcher = Prefetcher(fetcher, jobs: node.jobs)
             let reading = SnapshotSelection(
-                tree: Assignment.Input(chain: chain, holders: [holder.selfID]), selections: nil)
+                tree: Assignment.Input(chain: chain, holders: [.node(holder.selfID)]), selections: nil)
             prefetcher.add([reading])
             try await TestCluster.wait("it comes early") { dialer.count(of: .layer) == 1 }
 
@@ -215,7 +216,7 @@ struct LayerFetcherTests {
                 return
             }
             #expect(record.result.outputs.first??.layers.first?.id == chain.layers.first?.id)
-            #expect(moved.pulled == 300_000 && moved.prefetched == 0 && moved.served == [holder.selfID: 300_000])
+            #expect(moved.pulled == 300_000 && moved.prefetched == 0 && moved.served == [.node(holder.selfID): 300_000])
             #expect(dialer.priorities(of: .layer) == [.prefetch, .pull])
         }
     }
@@ -226,7 +227,7 @@ struct LayerFetcherTests {
             let chain = try layer("wanted", at: holder)
             let dialer = RecordingDialer(node.cluster)
             let prefetcher = Prefetcher(fetcher(of: node, dialer, period: .seconds(8)), jobs: node.jobs)
-            let input = Assignment.Input(chain: chain, holders: [holder.selfID])
+            let input = Assignment.Input(chain: chain, holders: [.node(holder.selfID)])
             prefetcher.add([SnapshotSelection(tree: input, selections: nil)])
             var moved = TransferredBytes()
             try await TestCluster.wait("it has come") {
@@ -234,7 +235,7 @@ struct LayerFetcherTests {
                 return moved.pulled > 0
             }
             #expect(moved.pulled == 300_000 && moved.prefetched == 300_000, "\(moved)")
-            #expect(moved.served == [holder.selfID: 300_000])
+            #expect(moved.served == [.node(holder.selfID): 300_000])
             #expect(prefetcher.takeStats(chain) == TransferredBytes())
         }
     }
@@ -253,7 +254,7 @@ struct LayerFetcherTests {
             let push = ExportRunner(
                 loader: puller.loader, registry: puller.parts.exports.runner.registry,
                 fetcher: fetcher(of: puller, dialer, period: LeaseRenewal.defaultInterval), workDirectory: "/unused")
-            let item = ExportInput.Item(id: "host", platform: .host, chain: chain, holders: [holder.selfID])
+            let item = ExportInput.Item(id: "host", platform: .host, chain: chain, holders: [.node(holder.selfID)])
             let request = ExportRunner.Request(
                 build: BuildIdentity(id: "b"), exporter: try #require(ExporterRegistry.exporter(for: .image)), index: 0,
                 input: ExportInput(items: [item]), session: nil)

@@ -59,13 +59,10 @@ struct UsageTests {
     }
 
     @Test func `bytes from the bucket are not counted as pulled from other nodes`() {
-        let (stats, counters, peer) = (TransferStats(), RuntimeCounters(), PeerID(rawValue: 1))
-        for (bytes, holder) in [(Int64(5), peer), (70, PeerID.bucket)] {
-            stats.add(pulled: bytes, from: holder)
-            counters.add(pulled: bytes, from: holder)
-        }
+        let (stats, peer) = (TransferStats(), Holder.node(PeerID(rawValue: 1)))
+        stats.add(pulled: 5, from: peer)
+        stats.add(pulled: 70, from: .bucket)
         #expect(stats.value.pulled == 5 && stats.value.served == [peer: 5, .bucket: 70])
-        #expect(counters.current.layerBytesPulled == 5)
     }
 
     @Test func `du shows each entry's age and origin, and a prune right after a build leaves nothing`()

@@ -19,7 +19,7 @@ struct ClaimServerTests {
         let layer = LayerDescriptor(id: Digest.of([1]), bytes: 1)
         return FoundRecord(
             canonicalKey: key,
-            result: VertexResult(outputs: [LayerChain([layer])], holders: [PeerID(rawValue: holder)]))
+            result: VertexResult(outputs: [LayerChain([layer])], holders: [.node(PeerID(rawValue: holder))]))
     }
 
     /// Returns the claimant's end of a stream that `claimServer` serves in `group`.

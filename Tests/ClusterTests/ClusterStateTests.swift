@@ -144,7 +144,7 @@ struct ClusterStateTests {
             // Any message from the owner restores its digest.
             try await TestCluster.wait("the reader finds the record without a digest") {
                 await reader.digests.memberChanged(gone)
-                return await reader.records.find(key)?.result.holders == [owner.selfID]
+                return await reader.records.find(key)?.result.holders == [.node(owner.selfID)]
             }
             #expect(await reader.digests.holders(of: key).isEmpty)
         }

@@ -28,7 +28,7 @@ struct PeerMessageTests {
             canonicalKey: CacheKey(Digest.of([UInt8(seed % 256)])),
             result: VertexResult(
                 outputs: [LayerChain((0..<seed % 4).map { layer(seed &* 10 &+ $0) }), nil, LayerChain.scratch],
-                holders: [PeerID(rawValue: seed), PeerID(rawValue: .max)]))
+                holders: [.node(PeerID(rawValue: seed)), .bucket]))
     }
 
     @Test(arguments: UInt64(0)..<64)
@@ -110,7 +110,7 @@ struct PeerMessageTests {
         var moved = TransferredBytes()
         (moved.pulled, moved.prefetched, moved.deduplicated, moved.resumed) = (9, 4, 5, 6)
         (moved.leftOut, moved.registry) = (7, 8)
-        moved.served = [PeerID(rawValue: 3): 2, PeerID(rawValue: .max): 7]
+        moved.served = [.node(PeerID(rawValue: 3)): 2, .bucket: 7]
         var finished = Peerbuild_Peer_V1_ExecuteEvent.Finished()
         PeerMessage.set(moved, in: &finished)
         let bytes: [UInt8] = try finished.serializedBytes()
@@ -134,7 +134,7 @@ struct PeerMessageTests {
             #expect(PeerMessage.failure(PeerMessage.failure(failure)) == failure)
         }
         var failure = VertexFailure("left something")
-        failure.left = [.init(chain: .scratch, holders: [PeerID(rawValue: 7)]), nil]
+        failure.left = [.init(chain: .scratch, holders: [.node(PeerID(rawValue: 7))]), nil]
         failure.action = 0
         #expect(PeerMessage.failure(PeerMessage.failure(failure)) == failure)
     }

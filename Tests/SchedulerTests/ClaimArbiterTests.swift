@@ -10,7 +10,7 @@ import Testing
     private let key = CacheKey(Digest.of([1]))
     private let record = FoundRecord(
         canonicalKey: CacheKey(Digest.of([1])),
-        result: VertexResult(outputs: [.scratch], holders: [PeerID(rawValue: 7)]))
+        result: VertexResult(outputs: [.scratch], holders: [.node(PeerID(rawValue: 7))]))
 
     private func claim(_ number: UInt64) -> ClaimID { ClaimID(number: number) }
 

@@ -12,7 +12,7 @@ import Testing
     private let peers = (2...6).map { PeerID(rawValue: $0) }
 
     private func record(on holders: PeerID...) -> FoundRecord {
-        FoundRecord(canonicalKey: key, result: VertexResult(outputs: [.scratch], holders: holders))
+        FoundRecord(canonicalKey: key, result: VertexResult(outputs: [.scratch], holders: holders.map(Holder.node)))
     }
 
     // MARK: Claims

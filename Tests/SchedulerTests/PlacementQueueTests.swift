@@ -20,7 +20,7 @@ import Testing
     ) -> PlacementRequest {
         var assignment = Assignment.example
         let layer = LayerDescriptor(id: Digest.of([1]), bytes: 1_000_000_000)
-        assignment.inputs = [Assignment.Input(chain: LayerChain([layer]), holders: holders)]
+        assignment.inputs = [Assignment.Input(chain: LayerChain([layer]), holders: holders.map(Holder.node))]
         assignment.node = node
         assignment.excluded = excluded
         var constraints = PlacementConstraints(platform: platform)

@@ -72,7 +72,8 @@ import Testing
         world.settle()
         let key = try key(of: "shared")
         world.records[key] = nil
-        world.send(.invalidated([Invalidation(key: key, generation: 5, holder: SolverHarness.coordinator)]))
+        world.send(
+            .invalidated([Invalidation(key: key, generation: 5, reason: .replaced(by: SolverHarness.coordinator))]))
         #expect(try build(shared) == ["shared"])
         world.finish("slow")
         #expect(world.fulfilled["old"]?.count == 1)
@@ -87,7 +88,7 @@ import Testing
         let before = world.ran.count
         for command in ["a", "b"] { world.records[try key(of: command)] = nil }
         world.held = []
-        world.send(.invalidated([Invalidation(key: try key(of: "a"), generation: 5, holder: nil)]))
+        world.send(.invalidated([Invalidation(key: try key(of: "a"), generation: 5, reason: .revoked)]))
         world.settle()
         #expect(world.ran[before...] == ["a", "b", "c"])
         #expect(world.fulfilled["b"]?.count == 1)

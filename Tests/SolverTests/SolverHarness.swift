@@ -188,7 +188,7 @@ struct SolverHarness {
 
     /// Drops a dead node's records and notifies the solver.
     mutating func kill(_ node: PeerID) {
-        records = records.filter { !$0.value.result.holders.contains(node) }
+        records = records.filter { !$0.value.result.holders.contains(.node(node)) }
         holding = holding.filter { self.node(of: $0) != node }
         send(.nodeLost(node))
     }
@@ -200,6 +200,6 @@ struct SolverHarness {
 
     static func result(_ name: String, on node: PeerID) -> VertexResult {
         let layer = LayerDescriptor(id: Digest.of(Array(name.utf8)), bytes: 1)
-        return VertexResult(outputs: [LayerChain([layer])], holders: [node])
+        return VertexResult(outputs: [LayerChain([layer])], holders: [.node(node)])
     }
 }

@@ -80,7 +80,7 @@ extension FuzzTargets {
         let build = BuildID("a")
         let node = PeerID(rawValue: 1)
         let chain = LayerChain([LayerDescriptor(id: target.vertex, bytes: 1)])
-        let result = VertexResult(outputs: [chain, chain, nil], holders: [node])
+        let result = VertexResult(outputs: [chain, chain, nil], holders: [.node(node)])
         var solver = Solver()
         var events = [SolverEvent.requested(build: build, session: "a", graph: graph, edges: [target], isLazy: true)]
         var hasEnded = false

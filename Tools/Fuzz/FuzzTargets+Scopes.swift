@@ -75,7 +75,8 @@ extension FuzzTargets {
         let rule = ResultRevocation(ResultSelection(), generation: .max)
         let identity = RevokedIdentity(name: "guest:*", generation: 9, isRevoked: true)
         let invalidation = Invalidation(
-            key: CacheKey(Digest.of([1])), generation: 9, holder: PeerID(rawValue: 1), scope: build.scope)
+            key: CacheKey(Digest.of([1])), generation: 9, reason: .replaced(by: PeerID(rawValue: 1)), scope: build.scope
+        )
         var replica = Replica<Invalidation>()
         replica.merge([invalidation])
         let (maps, items): ([String: any ReplicaContents], _) = (["a": replica], [MapItem(map: "a", entry: [1])])

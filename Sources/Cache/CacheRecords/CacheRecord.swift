@@ -27,6 +27,8 @@ package struct CacheRecord: Hashable, Sendable {
     /// After a lookup they belong to the alias that found the record. When storing, they apply to the aliases that are
     /// stored with it.
     package var reads = Lineage()
+    /// The private sources of the step's graph, which the lineage lacks; nil unless this node ran it and has a bucket.
+    package var sourceMark: AccessMark?
 
     package init(
         key: CacheKey, canonicalKey: CacheKey, outputs: [LayerChain?], created: Int64, lastUsed: Int64, cost: Double,

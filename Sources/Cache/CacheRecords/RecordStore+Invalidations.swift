@@ -18,8 +18,11 @@ extension RecordStore {
             : "SELECT key, generation, holder, NULL FROM invalidations"
         let entries = try rows(query).compactMap { row -> Invalidation? in
             guard let key = row[0].cacheKey, let generation = row[1].integer else { return nil }
-            let holder = row[2].integer.map { PeerID(rawValue: UInt64(bitPattern: $0)) }
-            return Invalidation(key: key, generation: generation, holder: holder, scope: row[3].scope ?? .root)
+            let reason = row[2].integer.map {
+                Invalidation.Reason.replaced(by: PeerID(rawValue: UInt64(bitPattern: $0)))
+            }
+            return Invalidation(
+                key: key, generation: generation, reason: reason ?? .revoked, scope: row[3].scope ?? .root)
         }
         let horizon = try rows("SELECT generation FROM invalidation_horizon").first?.first?.integer ?? 0
         return entries + (horizon > 0 ? [.horizon(horizon, of: .root)] : [])

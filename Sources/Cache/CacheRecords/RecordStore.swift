@@ -68,6 +68,7 @@ package final class RecordStore: Sendable {
             }
         }
         try connection.run(scopesTable)
+        try connection.run(sourceMarksTable)
         try connection.run("CREATE INDEX IF NOT EXISTS record_scopes_by_scope ON record_scopes (scope)")
     }
 
@@ -77,6 +78,13 @@ package final class RecordStore: Sendable {
     private static let scopesTable = """
         CREATE TABLE IF NOT EXISTS record_scopes (
             key BLOB PRIMARY KEY REFERENCES records (key) ON DELETE CASCADE, scope TEXT NOT NULL
+        ) WITHOUT ROWID
+        """
+
+    /// `CacheRecord.sourceMark`, in a table of its own, so that version 0.2.0 can still use the database.
+    private static let sourceMarksTable = """
+        CREATE TABLE IF NOT EXISTS record_source_marks (
+            key BLOB PRIMARY KEY REFERENCES records (key) ON DELETE CASCADE, mark BLOB NOT NULL
         ) WITHOUT ROWID
         """
 
@@ -169,6 +177,12 @@ package final class RecordStore: Sendable {
         if !record.scope.isRoot {
             try connection.run("INSERT INTO record_scopes VALUES (?, ?)", [record.key.value, .text(record.scope.path)])
         }
+        if let mark = record.sourceMark {
+            var writer = ByteWriter()
+            mark.encode(to: &writer)
+            try connection.run(
+                "INSERT INTO record_source_marks VALUES (?, ?)", [record.key.value, .blob(writer.bytes)])
+        }
         for layer in record.outputs.layers {
             try connection.run(
                 "INSERT OR IGNORE INTO record_layers VALUES (?, ?, ?)",
@@ -241,12 +255,13 @@ package final class RecordStore: Sendable {
 
     /// Returns the record of a key or alias.
     package func record(for key: CacheKey) throws(RecordStoreError) -> CacheRecord? {
+        let details = "LEFT JOIN record_scopes USING (key) LEFT JOIN record_source_marks USING (key)"
         let rows = try rows(
             """
-            SELECT \(Self.columns), NULL, scope FROM records LEFT JOIN record_scopes USING (key) WHERE key = ?1
+            SELECT \(Self.columns), NULL, scope, mark FROM records \(details) WHERE key = ?1
             UNION ALL
-            SELECT \(Self.columns), reads, scope
-            FROM aliases JOIN records USING (key) LEFT JOIN record_scopes USING (key) WHERE alias = ?1 LIMIT 1
+            SELECT \(Self.columns), reads, scope, mark
+            FROM aliases JOIN records USING (key) \(details) WHERE alias = ?1 LIMIT 1
             """, [key.value])
         guard let row = rows.first else { return nil }
         return try decode(row)
@@ -331,7 +346,7 @@ package final class RecordStore: Sendable {
     }
 
     private func decode(_ row: [SQLiteConnection.Value]) throws(RecordStoreError) -> CacheRecord {
-        guard row.count == 10, let scope = row[9].scope, let key = row[0].cacheKey, let canonical = row[1].cacheKey,
+        guard row.count == 11, let scope = row[9].scope, let key = row[0].cacheKey, let canonical = row[1].cacheKey,
             case .text(let outputs) = row[2],
             case .integer(let created) = row[3], case .integer(let lastUsed) = row[4], case .real(let cost) = row[5],
             case .text(let description) = row[6], let lineage = row[7].lineage, let reads = row[8].lineage
@@ -341,7 +356,13 @@ package final class RecordStore: Sendable {
                 key: key, canonicalKey: canonical,
                 outputs: try decoded.outputs(of: key, from: outputs), created: created,
                 lastUsed: lastUsed, cost: cost, description: description)
-            (record.lineage, record.reads, record.scope) = (lineage, reads, scope)
+            record.lineage = lineage
+            record.reads = reads
+            record.scope = scope
+            if case .blob(let bytes) = row[10] {
+                var reader = ByteReader(bytes)
+                record.sourceMark = try AccessMark(from: &reader)
+            }
             return record
         } catch {
             throw .malformedRecord(path: path, key: key.description, text: "\(error)")

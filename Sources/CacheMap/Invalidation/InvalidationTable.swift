@@ -3,24 +3,31 @@ internal import OCI
 
 /// Declares all runs of a cache key before a generation obsolete, together with everything derived from them.
 package struct Invalidation: Hashable, Sendable {
+    /// In ascending order of precedence.
+    package enum Reason: Hashable, Sendable, Comparable {
+        /// That node has made another result, as after `--no-cache`; running builds keep the old one.
+        case replaced(by: PeerID)
+        /// There is no replacement, and running builds make the result again.
+        case revoked
+    }
+
     /// The scoped key (`CacheKey.scoped`): the invalidation applies to readers in that scope and its descendants.
     package var key: CacheKey
     /// A hybrid logical clock in Unix nanoseconds (`InvalidationTable.nextGeneration`).
     package var generation: Int64
-    /// The node that made the replacement after `--no-cache`; nil for a revocation, which has no replacement.
-    package var holder: PeerID?
+    package var reason: Reason
     /// The scope whose share of the table the entry uses.
     package var scope: CacheScope
     /// Whether it stays out of the bucket, because it does not apply to other clusters.
     package var isClusterLocal: Bool
 
     package init(
-        key: CacheKey, generation: Int64, holder: PeerID?, scope: CacheScope = .root, isClusterLocal: Bool = false
+        key: CacheKey, generation: Int64, reason: Reason, scope: CacheScope = .root, isClusterLocal: Bool = false
     ) {
         self.isClusterLocal = isClusterLocal
         self.key = key
         self.generation = generation
-        self.holder = holder
+        self.reason = reason
         self.scope = scope
     }
 }
@@ -30,8 +37,8 @@ extension Invalidation: ReplicatedEntry {
 
     /// Of two with one generation, a revocation wins.
     package func supersedes(_ other: Self) -> Bool {
-        (generation, holder?.rawValue ?? .max, scope, isClusterLocal ? 0 : 1)
-            > (other.generation, other.holder?.rawValue ?? .max, other.scope, other.isClusterLocal ? 0 : 1)
+        (generation, reason, scope, isClusterLocal ? 0 : 1)
+            > (other.generation, other.reason, other.scope, other.isClusterLocal ? 0 : 1)
     }
 
     package var encoded: [UInt8] {
@@ -39,7 +46,7 @@ extension Invalidation: ReplicatedEntry {
         writer.append(contentsOf: key.digest.bytes)
         writer.append(UInt64(bitPattern: generation))
         writer.append(text: scope.path)
-        if let holder { writer.append(holder.rawValue) }
+        if case .replaced(let node) = reason { writer.append(node.rawValue) }
         if isClusterLocal { writer.append(UInt8(1)) }
         return writer.bytes
     }
@@ -51,12 +58,12 @@ extension Invalidation: ReplicatedEntry {
         guard let digest, let scope = CacheScope(try reader.readText("scope", limit: bytes.count)) else {
             throw CodecError.invalid(field: "scope")
         }
-        let holder = reader.remaining > 1 ? PeerID(rawValue: try reader.read(UInt64.self)) : nil
+        let reason: Reason = reader.remaining > 1 ? .replaced(by: PeerID(rawValue: try reader.read())) : .revoked
         let isClusterLocal = reader.remaining == 1
         guard try !isClusterLocal || reader.read(UInt8.self) == 1 else { throw CodecError.trailingBytes }
         try reader.finish()
         self.init(
-            key: CacheKey(digest), generation: generation, holder: holder, scope: scope, isClusterLocal: isClusterLocal)
+            key: CacheKey(digest), generation: generation, reason: reason, scope: scope, isClusterLocal: isClusterLocal)
     }
 }
 
@@ -68,12 +75,12 @@ extension Invalidation {
     /// Invalidates every step for readers in `scope` and its descendants, or in the descendants only.
     package static func horizon(_ generation: Int64, of scope: CacheScope, descendantsOnly: Bool = false) -> Self {
         let key = (descendantsOnly ? everyStepOfDescendants : everyStep).scoped(scope)
-        return Invalidation(key: key, generation: generation, holder: nil, scope: scope)
+        return Invalidation(key: key, generation: generation, reason: .revoked, scope: scope)
     }
 
-    fileprivate var isOwnHorizon: Bool { holder == nil && key == Self.everyStep.scoped(scope) }
+    fileprivate var isOwnHorizon: Bool { reason == .revoked && key == Self.everyStep.scoped(scope) }
     fileprivate var isHorizon: Bool {
-        isOwnHorizon || holder == nil && key == Self.everyStepOfDescendants.scoped(scope)
+        isOwnHorizon || reason == .revoked && key == Self.everyStepOfDescendants.scoped(scope)
     }
 }
 

@@ -33,7 +33,7 @@ package struct ResultRevocation: Hashable, ReplicatedEntry {
 
     /// Reads a row of `RecordStore.formerInvalidations`; nil for the invalidation of a step's key.
     package init?(former entry: Invalidation) {
-        guard entry.holder == nil, entry.key.word(0) == Self.formerRuleTag else { return nil }
+        guard entry.reason == .revoked, entry.key.word(0) == Self.formerRuleTag else { return nil }
         let period = entry.key.word(3)
         generation = entry.generation
         key = Key(

@@ -24,7 +24,7 @@ package struct ExportInput: Sendable {
         package var platform: Platform
         package var chain: LayerChain
         /// The nodes that hold the layers of `chain`.
-        package var holders: [PeerID]
+        package var holders: [Holder]
         /// The frontend's image config JSON, if any.
         package var config: [UInt8]?
         /// Config JSON of the base image of the last stage.
@@ -33,7 +33,7 @@ package struct ExportInput: Sendable {
         package var statements: [StatementDraft]
 
         package init(
-            id: String? = nil, platform: Platform, chain: LayerChain, holders: [PeerID] = [], config: [UInt8]? = nil,
+            id: String? = nil, platform: Platform, chain: LayerChain, holders: [Holder] = [], config: [UInt8]? = nil,
             baseConfig: [UInt8]? = nil, statements: [StatementDraft] = []
         ) {
             self.id = id ?? platform.description

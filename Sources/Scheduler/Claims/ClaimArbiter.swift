@@ -77,7 +77,9 @@ package struct ClaimArbiter: Sendable {
         _ key: CacheKey, by id: ClaimID, from node: PeerID? = nil, rejecting rejected: PeerID? = nil
     ) -> [Effect] {
         precondition(claims[id] == nil, "claim \(id.number) is already open and was repeated for \(key)")
-        if let rejected, let known = finished[key], known.result.holders.contains(rejected) { finished[key] = nil }
+        if let rejected, let known = finished[key], known.result.holders.contains(.node(rejected)) {
+            finished[key] = nil
+        }
         if let record = finished[key] { return [.answer(id, .record(record))] }
         guard var entry = entries[key] else {
             entries[key] = Entry(holder: id)
@@ -133,7 +135,7 @@ package struct ClaimArbiter: Sendable {
     /// Removes a lost node from the cached outcomes, and drops those without another holder.
     package mutating func nodeLost(_ node: PeerID) {
         for key in finished.keys.sorted() {
-            finished[key]?.result.holders.removeAll { $0 == node }
+            finished[key]?.result.holders.removeAll { $0 == .node(node) }
             if finished[key]?.result.holders.isEmpty == true { finished[key] = nil }
         }
     }

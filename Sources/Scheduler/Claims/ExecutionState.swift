@@ -48,7 +48,7 @@ package struct ExecutionState: Sendable {
         case .lookedUp(let record): return record.map { .take($0) } ?? .claim(rejecting: rejected)
         case .outcome(.failed(let failure)): return .fail(failure)
         case .outcome(.record(let record)):
-            unconfirmed = record.result.holders
+            unconfirmed = record.result.holders.nodes
             firstHolder = unconfirmed.first
             return confirmNext()
         case .confirmed(let record): return record.map { .take($0) } ?? confirmNext()

@@ -80,7 +80,7 @@ struct PlacementSearch: Sendable {
         _ isEligible: (NodeInfo) -> Bool
     ) -> [NodeInfo] {
         let assignment = request.assignment
-        let holders = (assignment.inputs + assignment.secondaryInputs).flatMap(\.holders)
+        let holders = (assignment.inputs + assignment.secondaryInputs).flatMap(\.holders).nodes
         let near = Array(request.nodesWithMounts.union(receivers + holders))
         let draw = assignment.key.digest.bytes.prefix(4).reduce(0) { $0 << 8 | Int($1) }
         let first = draw % max(1, peers.count)
@@ -149,7 +149,7 @@ struct PlacementSearch: Sendable {
 
     /// Derives a candidate from a peer's gossiped load.
     private func gossipCandidate(_ node: NodeInfo) -> Candidate {
-        let holdsInput = assignment.inputs.first?.holders.contains(node.peer) ?? false
+        let holdsInput = assignment.inputs.first?.holders.contains(.node(node.peer)) ?? false
         return Candidate(
             peer: node.peer, slots: node.slots, running: node.running, queued: node.queued,
             bytesToPull: holdsInput ? 0 : bytes, holdsPrimaryInput: holdsInput
@@ -158,7 +158,7 @@ struct PlacementSearch: Sendable {
 
     /// Returns a holder of some inputs as an idle candidate; nil for other nodes.
     private func holderCandidate(_ node: NodeInfo) -> Candidate? {
-        let holds = { (input: Assignment.Input) in input.holders.contains(node.peer) }
+        let holds = { (input: Assignment.Input) in input.holders.contains(.node(node.peer)) }
         guard assignment.inputs.contains(where: holds) || assignment.secondaryInputs.contains(where: holds) else {
             return nil
         }

@@ -5,10 +5,35 @@ package import Solver
 ///
 /// The count travels with the step. So retries on one node and on other nodes share one limit, and do not multiply.
 package struct StepAttempts: Hashable, Sendable {
+    /// A failure that another attempt on the same node may avoid.
+    package enum Failure: Hashable, Sendable, CaseIterable {
+        case diskFull, corruptData
+        /// The step was OOM-killed while other steps held much of the memory.
+        case outOfMemory
+    }
+
+    package enum Action: Hashable, Sendable {
+        case retryHere(Preparation)
+        /// The coordinator gets the failure, and chooses another node if one may succeed.
+        case report
+    }
+
+    package enum Preparation: Hashable, Sendable {
+        case collectGarbage(isLast: Bool)
+        case fetchInputs
+        /// Wait until no other step runs on the node.
+        case runAlone
+    }
+
     /// The most starts of a step, whatever their causes.
     package static let startsMax = 10
 
+    /// The most retries in one placement, including those of attempts that failed before a process started.
+    package static let retriesHereMax = 4
+
     package private(set) var count: Int
+    /// The failures that were retried in this placement.
+    private var retried: [Failure] = []
     /// The first reason for another start since the last one; nil if none is known here.
     private var cause: StepStart.Cause?
 
@@ -17,6 +42,26 @@ package struct StepAttempts: Hashable, Sendable {
 
     /// Records why a run or a placement gave no result; later reasons, such as a refusal by the next node, follow from it.
     package mutating func interrupted(by cause: StepStart.Cause) { self.cause = self.cause ?? cause }
+
+    /// Whether the step was OOM-killed here, and must not share the node again.
+    package var runsAlone: Bool { retried.contains(.outOfMemory) }
+
+    /// Decides whether the node that has the step tries it again.
+    package mutating func next(after failure: Failure) -> Action {
+        let earlier = retried.count { $0 == failure }
+        guard count < Self.startsMax, retried.count < Self.retriesHereMax else { return .report }
+        let (preparation, cause): (Preparation, StepStart.Cause)
+        switch failure {
+        // The first collection frees what the step seemed to need, and the second one all that it can.
+        case .diskFull where earlier < 2: (preparation, cause) = (.collectGarbage(isLast: earlier == 1), .diskFull)
+        case .corruptData: (preparation, cause) = (.fetchInputs, .corruptData)
+        case .outOfMemory where earlier == 0: (preparation, cause) = (.runAlone, .outOfMemory)
+        case .diskFull, .outOfMemory: return .report
+        }
+        retried.append(failure)
+        interrupted(by: cause)
+        return .retryHere(preparation)
+    }
 
     /// Allows a start on this node, and returns its cause if that is known here.
     ///

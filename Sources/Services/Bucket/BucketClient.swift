@@ -18,7 +18,7 @@ package import Transfer
 package final class BucketClient: CacheBucket {
     /// The longest wait of a build or a command for the index, or for its removals to be stored.
     static let waitMax = Duration.seconds(5)
-    /// The most items and marks that wait for the next upload; the loss of others costs only cache hits.
+    /// The most items that wait for the next upload; the loss of others costs only cache hits.
     private static let queuedMax = 16_384
     /// A smaller download is not worth the calls that would share it.
     private static let sharedBytesMin: Int64 = 64 << 10
@@ -32,7 +32,6 @@ package final class BucketClient: CacheBucket {
         /// The packs that this node has found damaged, for as long as the index lists them.
         var lostPacks: Set<UInt64> = []
         var queued: [BucketItem.ID: BucketItem] = [:]
-        var marks: (recent: [Digest: AccessMark], older: [Digest: AccessMark]) = ([:], [:])
         var hasDrained = false
     }
 
@@ -140,16 +139,6 @@ package final class BucketClient: CacheBucket {
         state.withLock { if $0.queued.count < Self.queuedMax { $0.queued[item.id] = item } }
     }
 
-    package subscript(markOf version: Digest) -> AccessMark? {
-        get { state.withLock { $0.marks.recent[version] ?? $0.marks.older[version] } }
-        set {
-            state.withLock {
-                if $0.marks.recent.count >= Self.queuedMax { $0.marks = ([:], $0.marks.recent) }
-                $0.marks.recent[version] = newValue
-            }
-        }
-    }
-
     package func catchUp() async {
         guard state.withLock({ $0.readFailure == nil }) else { return }
         try? await reporting(to: \.readFailure) {
@@ -198,20 +187,20 @@ package final class BucketClient: CacheBucket {
             case .outcome(.failed): continue
             case .outcome(.record(let record)):
                 guard !snapshots.contains(id) else { return }
-                failed = record.result.holders.first
+                failed = record.result.holders.nodes.first
                 do { return try await pull(failed ?? selfID) } catch is LayersUnavailable { continue }
             }
         }
         do {
             let manifest = if let part { part } else { try await manifest(of: layer) }
             try await reading(.init(.layer, layer)) {
-                try await packs.download(manifest, from: $0, observer: observer, as: PeerID.bucket.rawValue)
+                try await packs.download(manifest, from: $0, observer: observer)
             }
         } catch {
             await claim.release()
             throw error
         }
-        let record = FoundRecord(canonicalKey: key, result: VertexResult(outputs: [], holders: [selfID]))
+        let record = FoundRecord(canonicalKey: key, result: VertexResult(outputs: [], holders: [.node(selfID)]))
         jobs.start { [claim] in await claim.finish(.record(record)) }
     }
 

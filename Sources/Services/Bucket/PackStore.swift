@@ -161,8 +161,7 @@ final class PackStore: Sendable {
     }
 
     /// Stores a layer, or a part of one, and downloads only the frames with chunks that no local layer has.
-    func download(_ manifest: LayerManifest, from packs: [Pack], observer: PullObserver, as holder: UInt64) async throws
-    {
+    func download(_ manifest: LayerManifest, from packs: [Pack], observer: PullObserver) async throws {
         try await LayerPuller(into: snapshots).pull(manifest, observer: observer) { missing, sink in
             guard !missing.isEmpty else { return }
             let ranges = try await packs.concurrentMap { pack in
@@ -179,7 +178,7 @@ final class PackStore: Sendable {
                         rest = rest.dropFirst(chunk.length)
                     }
                     guard try sink(wanted) else { throw CodecError.invalid(field: "chunk") }
-                    observer.received(holder, Int64(plain.count), Int64(frame.range.count))
+                    observer.downloaded(Int64(plain.count))
                 }
             }
         }

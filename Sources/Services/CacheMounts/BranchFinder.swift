@@ -49,7 +49,7 @@ struct BranchFinder: Sendable {
             await catchUp()
             request.hasReset = await mounts.reset(request.mount.key, by: user.build)
         }
-        var (search, origin, notice) = (BranchSearch(), PeerID?.none, WaitLine(context.progress))
+        var (search, origin, notice) = (BranchSearch(), Holder?.none, WaitLine(context.progress))
         defer { notice.end() }
         while true {
             try Task.checkCancellation()
@@ -77,12 +77,12 @@ struct BranchFinder: Sendable {
                 let text =
                     isForSnapshot
                     ? "waiting for the cache mount \(use.id), which is being copied"
-                    : holder == dialer.selfID
+                    : holder.node == dialer.selfID
                         ? "waiting for the cache mount \(use.id), which another step has locked"
                         : "waiting for the cache mount \(use.id), which a step on node \(dialer.name(of: holder)) is using"
                 let pause = notice.pause(before: text, at: mounts.clock.elapsed)
                 _ = try await withTimeout(min(limit, pause), clock: mounts.clock) { try await changed.value }
-                if holder != dialer.selfID { await refresh(holder) }
+                if holder.node != dialer.selfID { await refresh(holder) }
             }
         }
     }
@@ -131,13 +131,13 @@ struct BranchFinder: Sendable {
     }
 
     /// Replaces the offers of a peer, after it has taken a snapshot of a branch.
-    private mutating func refresh(_ holder: PeerID, saving branch: BranchID? = nil) async {
-        guard holder != .bucket else { return }
+    private mutating func refresh(_ holder: Holder, saving branch: BranchID? = nil) async {
+        guard let node = holder.node else { return }
         let request = BranchMessage.Kind.list(allSources.map(\.key), saving: branch)
-        let offers = try? await mounts.call(request, at: holder, silenceTimeout: Self.silenceTimeout)
+        let offers = try? await mounts.call(request, at: node, silenceTimeout: Self.silenceTimeout)
         found.offers = found.offers.filter { $0.holder != holder } + (offers ?? [])
         guard offers == nil else { return }
-        unreachable.append(holder)
+        unreachable.append(node)
         found.depth = .local
     }
 
@@ -146,7 +146,7 @@ struct BranchFinder: Sendable {
     private mutating func save(_ offer: BranchOffer, _ use: CacheMountUse) async throws {
         let notice = "waiting for node \(dialer.name(of: offer.holder)) to save the cache mount \(use.id)"
         try await WaitNotice.during(notice, context.progress, clock: mounts.clock) { _ in
-            if offer.holder == dialer.selfID {
+            if offer.holder.node == dialer.selfID {
                 await mounts.save(offer.branch)
             } else {
                 await refresh(offer.holder, saving: offer.branch)
@@ -165,10 +165,10 @@ struct BranchFinder: Sendable {
         } catch {
             try Task.checkCancellation()
             mounts.logger.info("cannot fetch a cache mount", metadata: ["id": "\(use.id)", "error": "\(error)"])
-            if let missing = error as? LayersUnavailable, dialer.isLive(offer.holder) {
+            if let missing = error as? LayersUnavailable, let node = offer.holder.node, dialer.isLive(node) {
                 // The holder then drops a damaged snapshot, and offers its directory again.
                 await PeerClient(dialer: dialer).reportCorruption(
-                    of: missing.layer, to: offer.holder, logger: mounts.logger)
+                    of: missing.layer, to: node, logger: mounts.logger)
             }
             await refresh(offer.holder)
         }
@@ -202,13 +202,13 @@ struct BranchFinder: Sendable {
 
     // MARK: Messages
 
-    private func name(of holder: PeerID) -> String {
+    private func name(of holder: Holder) -> String {
         holder == .bucket ? "the bucket" : "node \(dialer.name(of: holder))"
     }
 
     /// Warns of a better branch that the step has missed, and returns the line for `peerbuild explain`.
     private func report(
-        _ reason: BranchReason, of branch: BranchID, _ preparation: BranchDecision.Preparation, from origin: PeerID?,
+        _ reason: BranchReason, of branch: BranchID, _ preparation: BranchDecision.Preparation, from origin: Holder?,
         _ use: CacheMountUse
     ) -> String {
         var parts = ["\(use.id): branch \(branch.number)"]
@@ -240,7 +240,7 @@ struct BranchFinder: Sendable {
         case nil:
             for node in unreachable where dialer.isLive(node) {
                 context.warn(
-                    use.id, "may lack files that other builds wrote on \(name(of: node)), which did not respond")
+                    use.id, "may lack files that other builds wrote on \(name(of: .node(node))), which did not respond")
             }
         }
         return parts.joined(separator: ", ")

@@ -45,7 +45,8 @@ extension ClusterMounts: NodeComponent {
             invalidations.table[key] == nil
         else { return }
         let entry = Invalidation(
-            key: key, generation: invalidations.nextGeneration(), holder: dialer.selfID, isClusterLocal: true)
+            key: key, generation: invalidations.nextGeneration(), reason: .replaced(by: dialer.selfID),
+            isClusterLocal: true)
         await invalidations.apply([entry])
         jobs.start { [invalidations] in await invalidations.publish([entry]) }
     }

@@ -56,7 +56,7 @@ extension BranchMessage {
             self.init(kind: .list(keys, saving: branch))
         case let kind where kind <= 3:
             let mount = try MountName(from: &reader)
-            let offer = try BranchOffer(decoding: reader.readBlock("offer", limit: bytes.count), from: sender)
+            let offer = try BranchOffer(decoding: reader.readBlock("offer", limit: bytes.count), from: .node(sender))
             guard offer.snapshot != nil, offer.branch.key == mount.key else { throw CodecError.invalid(field: "offer") }
             self.init(kind: .replicate(mount, offer, isUrgent: kind == 3))
         default: throw CodecError.invalid(field: "kind")
@@ -85,7 +85,7 @@ extension ClusterMounts {
                 await stream.finish()
                 var offers: [BranchOffer] = []
                 while offers.count < Self.offersMax, let bytes = try await stream.receive() {
-                    offers.append(try BranchOffer(decoding: bytes, from: peer))
+                    offers.append(try BranchOffer(decoding: bytes, from: .node(peer)))
                 }
                 return offers
             }

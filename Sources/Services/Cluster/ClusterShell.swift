@@ -323,7 +323,7 @@ package actor ClusterShell: ClusterMembership {
     package nonisolated func linked(among peers: [PeerID]) async -> [PeerID] { await links.linked(among: peers) }
 
     package nonisolated func name(of peer: PeerID) -> String {
-        peer == .bucket ? "bucket" : view.withLock { $0.members[peer]?.name } ?? "\(peer)"
+        view.withLock { $0.members[peer]?.name } ?? "\(peer)"
     }
 
     package nonisolated func zone(of peer: PeerID) -> String? { view.withLock { $0.members[peer]?.labels["zone"] } }

@@ -21,7 +21,6 @@ package final class RuntimeCounters: Sendable {
 
     /// Counts content bytes received from a peer; the bucket has counters of its own.
     func add(pulled bytes: Int64, from peer: PeerID) {
-        guard peer != .bucket else { return }
         add(\.layerBytesPulled, UInt64(max(0, bytes)))
         recent.withLock { $0.add(bytes, from: peer, at: UnixTime.now()) }
     }
@@ -50,10 +49,10 @@ package final class TransferStats: Sendable {
         bytes.withLock { $0[keyPath: kind] &+= amount }
     }
 
-    func add(pulled amount: Int64, from peer: PeerID) {
+    func add(pulled amount: Int64, from holder: Holder) {
         bytes.withLock {
-            if peer != .bucket { $0.pulled &+= amount }
-            $0.served[peer, default: 0] &+= amount
+            if holder != .bucket { $0.pulled &+= amount }
+            $0.served[holder, default: 0] &+= amount
         }
     }
 

@@ -152,7 +152,7 @@ package final class ContextReplicator: NodeComponent {
     private func fetch(
         _ layer: LayerDescriptor, from holder: PeerID, in held: LayerPins, timeout: Duration
     ) async throws {
-        let reading = SnapshotSelection(tree: Assignment.Input(chain: LayerChain([layer]), holders: [holder]))
+        let reading = SnapshotSelection(tree: Assignment.Input(chain: LayerChain([layer]), holders: [.node(holder)]))
         try await withTimeout(timeout, orThrow: PeerCallError.timedOut(.layer, holder)) { [fetcher] in
             _ = try await fetcher.hold(reading, in: held)
         }
@@ -205,7 +205,7 @@ package final class ContextReplicator: NodeComponent {
             return try? await BlockingThread.runPooled { [snapshots] in try snapshots.manifest(of: layer.id) }
         }
         return try? await withTimeout(Self.checkoutTimeout) { [fetcher] in
-            try await fetcher.manifest(of: layer, from: [holder])
+            try await fetcher.manifest(of: layer, from: [.node(holder)])
         }
     }
 
@@ -298,7 +298,7 @@ package final class ContextReplicator: NodeComponent {
         defer { state.withLock { $0.pulls -= 1 } }
         let held = LayerPins(snapshots)
         defer { held.release() }
-        let tree = Assignment.Input(chain: LayerChain([layer]), holders: [coordinator])
+        let tree = Assignment.Input(chain: LayerChain([layer]), holders: [.node(coordinator)])
         _ = try await fetcher.forReplication.hold(SnapshotSelection(tree: tree), in: held)
     }
 

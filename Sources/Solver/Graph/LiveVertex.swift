@@ -92,7 +92,7 @@ struct LiveVertex: Sendable {
     /// Whether no node had all the step's devices, so that it runs without the optional ones.
     var skipsOptionalDevices = false
     /// The holders that failed to deliver the result.
-    var failedHolders: [PeerID] = []
+    var failedHolders: [Holder] = []
     /// The number of results so far, and the version of each input that it last used.
     ///
     /// A late report of a lost input must not discard a newer result.

@@ -48,7 +48,7 @@ extension Solver {
         let counts = stacked.map { $0.reduce(0) { $0 + trees[$1].layers.count } }
         guard trees.contains(where: \.isLazy), counts.allSatisfy({ $0 < LayerChain.layersMax }) else { return nil }
         let outputs = stacked.map { $0.count == 1 ? trees[$0[0]] : LayerChain($0.flatMap { trees[$0].layers }) }
-        var seen: Set<PeerID> = []
+        var seen: Set<Holder> = []
         return VertexResult(
             outputs: outputs,
             holders: stacked.joined().flatMap { results[$0].holders }.filter { seen.insert($0).inserted },

@@ -10,7 +10,7 @@ extension Solver {
         live[id]?.definitionKey = key
         live[id]?.key = key
         if let result {
-            settle(id, result, result.holders.first.map { .executed(on: $0) })
+            settle(id, result, result.holders.nodes.first.map { .executed(on: $0) })
         } else {
             let ignoresCache = live[id]?.ignoresCache == true
             resume(id, in: ignoresCache ? .awaitingInputs : .keyed)
@@ -89,7 +89,7 @@ extension Solver {
     mutating func finished(_ id: VertexID, _ result: VertexResult, _ outcome: VertexOutcome) {
         guard case .running = live[id]?.state else { return }
         // The rest of the segment follows its root filesystem.
-        if let segment = live[id]?.segment { segmentNodes[segment] = outcome.node }
+        if let segment = live[id]?.segment { segmentNodes[segment] = outcome.holder.node }
         settle(id, result, outcome)
     }
 

@@ -26,17 +26,17 @@ extension Solver {
         // Fast path: in a large cluster most losses affect no vertex here.
         let isTouched = live.values.indices.contains {
             live.values[$0].state == .running(on: node)
-                || live.values[$0].inferredResult?.holders.contains(node) == true
-                || live.values[$0].result?.holders.contains(node) == true
+                || live.values[$0].inferredResult?.holders.contains(.node(node)) == true
+                || live.values[$0].result?.holders.contains(.node(node)) == true
         }
         for id in isTouched ? order : [] {
             if live[id]?.state == .running(on: node) {
                 effects.append(.cancel(id))
                 lost(id, on: node)
             }
-            live[id]?.inferredResult?.holders.removeAll { $0 == node }
-            guard live[id]?.result?.holders.contains(node) == true else { continue }
-            live[id]?.result?.holders.removeAll { $0 == node }
+            live[id]?.inferredResult?.holders.removeAll { $0 == .node(node) }
+            guard live[id]?.result?.holders.contains(.node(node)) == true else { continue }
+            live[id]?.result?.holders.removeAll { $0 == .node(node) }
             if live[id]?.result?.holders.isEmpty == true { forgetResult(of: id) }
         }
     }
@@ -122,7 +122,7 @@ extension Solver {
         var stale: Set<CacheScope> = []
         for id in order {
             guard let vertex = live[id], case let entries = applying(to: vertex), !entries.isEmpty else { continue }
-            guard entries.contains(where: { $0.holder == nil }) else {
+            guard entries.contains(where: { $0.reason == .revoked }) else {
                 if !vertex.ignoresCache || vertex.result != nil { stale.insert(vertex.scope) }
                 continue
             }
@@ -163,7 +163,7 @@ extension Solver {
 
 extension FoundRecord {
     /// Returns the record without the given holders; nil if no holder is left.
-    func without(_ failedHolders: [PeerID]) -> FoundRecord? {
+    func without(_ failedHolders: [Holder]) -> FoundRecord? {
         guard !failedHolders.isEmpty else { return self }
         var rest = self
         rest.result.holders.removeAll(where: failedHolders.contains)

@@ -39,12 +39,12 @@ package struct LiveEdge: Hashable, Sendable {
 package struct VertexResult: Hashable, Sendable {
     /// One snapshot per output; nil where the op has no such output.
     package var outputs: [LayerChain?]
-    /// The nodes known to have all layers, in order of preference.
-    package var holders: [PeerID]
+    /// The places known to have all layers, in order of preference.
+    package var holders: [Holder]
     /// The runs from which the result derives.
     package var lineage: Lineage
 
-    package init(outputs: [LayerChain?], holders: [PeerID], lineage: Lineage = Lineage()) {
+    package init(outputs: [LayerChain?], holders: [Holder], lineage: Lineage = Lineage()) {
         self.outputs = outputs
         self.holders = holders
         self.lineage = lineage
@@ -70,6 +70,8 @@ package struct FoundRecord: Hashable, Sendable {
     package var reads: Lineage
     /// The scope that holds the record.
     package var scope: CacheScope
+    /// `CacheRecord.sourceMark` of a record that is about to be stored; it is never sent.
+    package var sourceMark: AccessMark?
 
     package init(canonicalKey: CacheKey, result: VertexResult, reads: Lineage = Lineage(), scope: CacheScope = .root) {
         self.scope = scope
@@ -99,15 +101,16 @@ package struct FoundRecord: Hashable, Sendable {
 package enum VertexOutcome: Hashable, Sendable {
     /// It ran on that node.
     case executed(on: PeerID)
-    /// A cache hit at that node.
-    case cached(at: PeerID)
+    /// A cache hit at that holder.
+    case cached(at: Holder)
     /// It was already running, or had just run, on that node for another requester.
-    case merged(with: PeerID)
+    case merged(with: Holder)
 
-    /// The node that has the result.
-    package var node: PeerID {
+    /// The place that has the result.
+    package var holder: Holder {
         switch self {
-        case .executed(let node), .cached(let node), .merged(let node): node
+        case .executed(let node): .node(node)
+        case .cached(let holder), .merged(let holder): holder
         }
     }
 }
@@ -159,9 +162,9 @@ package struct Assignment: Hashable, Sendable {
     /// An input snapshot that the executor needs, with its holders.
     package struct Input: Hashable, Sendable {
         package var chain: LayerChain
-        package var holders: [PeerID]
+        package var holders: [Holder]
 
-        package init(chain: LayerChain, holders: [PeerID]) {
+        package init(chain: LayerChain, holders: [Holder]) {
             self.chain = chain
             self.holders = holders
         }

@@ -64,7 +64,7 @@ package struct RecordSearch: Sendable {
             guard var record else { return confirmNext() }
             // The other holders of the key can each serve a share of a pull. One that has another result of the key
             // refuses, which costs a round trip.
-            record.result.holders += holders.filter { $0 != peer }
+            record.result.holders += holders.filter { $0 != peer }.map(Holder.node)
             return .found(record)
         }
     }

@@ -42,7 +42,7 @@ struct ServingLimitTests {
             let message = TransferMessage.waiting.encoded()
             for _ in 0..<2 { #expect(try await second.receive() == message) }
             second.reset()
-            async let pulled: Void = puller.parts.fetcher.fetch(layer, from: [holder.selfID])
+            async let pulled: Void = puller.parts.fetcher.fetch(layer, from: [.node(holder.selfID)])
             try await TestCluster.wait("the pull waits") {
                 await holder.links().counters["servesDelayed"] ?? 0 >= 2
             }

@@ -97,7 +97,7 @@ struct ClaimRenewalTests {
     }
 
     private func record(on holder: PeerID) -> FoundRecord {
-        FoundRecord(canonicalKey: key, result: VertexResult(outputs: [], holders: [holder]))
+        FoundRecord(canonicalKey: key, result: VertexResult(outputs: [], holders: [.node(holder)]))
     }
 
     /// Runs the step until `body` returns, then passes its record to all waiters.

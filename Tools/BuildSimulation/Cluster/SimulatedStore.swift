@@ -91,7 +91,7 @@ final class SimulatedStore {
     ///
     /// Equal keys have equal content, although each run produces its own layer.
     func digest(_ tree: Assignment.Input, then: @escaping (Digest?) -> Void) {
-        let holders = tree.holders.filter { $0 == node.id || node.peers.contains($0) }
+        let holders = tree.holders.nodes.filter { $0 == node.id || node.peers.contains($0) }
         cluster.network.query(holders, from: node, timeout: .seconds(5)) {
             tree.chain.layers.allSatisfy($0.store.holds)
         } then: { [cluster] answers in
@@ -170,7 +170,7 @@ final class SimulatedStore {
         let tree = Assignment.Input(chain: LayerChain(offered.result.layers), holders: offered.result.holders)
         fetch([tree], while: { true }) { [self] failure in
             var own = offered
-            own.result.holders = [node.id]
+            own.result.holders = [.node(node.id)]
             if failure == nil { add(own, as: [own.scopedKey]) }
             then(failure == nil)
         }
@@ -189,7 +189,7 @@ final class SimulatedStore {
             let again = { self.fetch(inputs, while: isWanted, then: then) }
             guard pulls[layer.number] == nil else { return pulls[layer.number, default: []].append(again) }
             let gives = { [node] (other: SimulatedNode) in node.reaches(other) && other.store.holds(layer) }
-            let known = input.holders.map { cluster[$0] }.filter(gives).prefix(Self.holdersMax)
+            let known = input.holders.nodes.map { cluster[$0] }.filter(gives).prefix(Self.holdersMax)
             let source = known.min { $0.store.sendsUntil < $1.store.sendsUntil }
             guard let source = source ?? node.peers.map({ cluster[$0] }).first(where: gives) else {
                 return node.after(.seconds(1)) { then(.inputLost(index)) }

@@ -31,11 +31,6 @@ final class SimulatedBucket: CacheBucket, @unchecked Sendable {
     func catchUp() {}
     func storeRemovals() -> String? { nil }
 
-    subscript(markOf version: Digest) -> AccessMark? {
-        get { nil }
-        set {}
-    }
-
     // `SimulatedMountDisk` downloads the layers itself.
 
     func manifest(of layer: Digest) throws -> LayerManifest { throw LayersUnavailable(layer: layer, holdersTried: 1) }

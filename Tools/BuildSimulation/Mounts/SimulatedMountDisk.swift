@@ -86,12 +86,13 @@ final class SimulatedMountDisk: MountStorage, LayerStore, @unchecked Sendable {
         return LayerDescriptor(id: layer, bytes: Int64(content.count) * Self.bytesPerMark)
     }
 
-    func fetch(_ layer: LayerDescriptor, from holder: PeerID, isUrgent: Bool, pins: LayerPins) async throws {
+    func fetch(_ layer: LayerDescriptor, from holder: Holder, isUrgent: Bool, pins: LayerPins) async throws {
         try await clock.sleep(for: Self.copyTime * (1 + layer.bytes / Self.bytesPerMark))
-        guard
-            holder == .bucket
-                || node.reaches(node.cluster[holder]) && node.cluster[holder].shells.disk.contains(layer.id)
-        else { throw VertexFailure("no node could send the layer") }
+        if let source = holder.node.map({ node.cluster[$0] }),
+            !node.reaches(source) || !source.shells.disk.contains(layer.id)
+        {
+            throw VertexFailure("no node could send the layer")
+        }
         stored.insert(layer.id)
         _ = pins.hold([layer.id])
     }

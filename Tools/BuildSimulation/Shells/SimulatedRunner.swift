@@ -79,7 +79,7 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
     func waitForDiskSpace(_ progress: @escaping OperationContext.Progress) async throws {}
 
     func supervise(
-        _ step: StepRequest, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
+        _ step: StepRun, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
     ) async throws -> StepRequest.Outcome {
         guard machine.isUp else { throw CancellationError() }
         let run = try makeRun(step)
@@ -98,7 +98,7 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
         }
     }
 
-    private func makeRun(_ step: StepRequest) throws -> SimulatedRun {
+    private func makeRun(_ step: StepRun) throws -> SimulatedRun {
         let bytes: [UInt8] = try step.operation.serializedBytes()
         guard let cost = cluster.workload.costs[Digest.of(bytes)] else {
             preconditionFailure("\(step.name) is not in the workload")
@@ -120,7 +120,7 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
     }
 
     func fetchInputs(
-        of step: inout StepRequest, in pins: LayerPins, _ observer: StepRequest.Observer
+        of step: inout StepRun, in pins: LayerPins, _ observer: StepRequest.Observer
     ) async throws -> Int? {
         let run = currentRun
         await beforeGC()
@@ -137,7 +137,7 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
     }
 
     func run(
-        _ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
+        _ step: StepRun, _ observer: StepRequest.Observer, _ share: StepResourceOptions
     ) async throws -> [LayerChain?] {
         let run = currentRun
         guard machine.isUp else { throw CancellationError() }

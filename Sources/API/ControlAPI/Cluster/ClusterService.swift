@@ -191,7 +191,9 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
 
     /// The served bytes by node name; nodes with equal names are summed.
     private static func served(_ moved: TransferredBytes, of report: BuildReport) -> [String: UInt64] {
-        Dictionary(moved.served.map { (report.servers[$0] ?? "\($0)", UInt64(clamping: $1)) }) { $0 &+ $1 }
+        Dictionary(moved.served.map { (report.servers[$0] ?? $0.name(\.description), UInt64(clamping: $1)) }) {
+            $0 &+ $1
+        }
     }
 
     private static func message(

@@ -115,7 +115,7 @@ package struct BuildReport: Sendable, Hashable {
     /// The bytes transferred for the export.
     package var exportMoved = TransferredBytes()
     /// Names of the nodes that served bytes.
-    package var servers: [PeerID: String] = [:]
+    package var servers: [Holder: String] = [:]
 
     /// The bytes transferred for all vertices and the export.
     package var moved: TransferredBytes { vertices.reduce(exportMoved) { $0 + $1.moved } }

@@ -4,8 +4,8 @@ package import ClusterModel
 package struct TransferredBytes: Sendable, Hashable {
     /// From other nodes.
     package var pulled: Int64 = 0
-    /// `pulled` by the node that served it, and the bytes from the cache bucket under its id.
-    package var served: [PeerID: Int64] = [:]
+    /// `pulled` by the node that served it, and the bytes from the cache bucket.
+    package var served: [Holder: Int64] = [:]
     /// The part of `pulled` that arrived before the work waited for it.
     package var prefetched: Int64 = 0
     /// Not pulled, because other local layers had them.

@@ -86,7 +86,7 @@ extension Build {
             } else {
                 tree.tree.chain = try await localTree(of: tree.reference, in: held)
             }
-            tree.tree.holders = [node.dialer.selfID]
+            tree.tree.holders = [.node(node.dialer.selfID)]
             local.append(tree)
         }
         return local

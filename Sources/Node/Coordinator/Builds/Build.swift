@@ -180,7 +180,9 @@ final class Build: BuildHandle {
 
     /// Solves a reference and returns the snapshot, whose layers may be on other nodes or, with `lazily`, on none.
     func tree(of reference: BuildReference, lazily: Bool = false) async throws -> Assignment.Input {
-        guard !reference.isScratch else { return Assignment.Input(chain: .scratch, holders: [node.dialer.selfID]) }
+        guard !reference.isScratch else {
+            return Assignment.Input(chain: .scratch, holders: [.node(node.dialer.selfID)])
+        }
         guard let graph = graph(of: reference), let target = graph.target else {
             throw BuildError("no such ref: \(reference.id)")
         }

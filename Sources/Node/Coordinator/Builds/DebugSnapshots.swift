@@ -74,7 +74,7 @@ final class DebugSnapshots: Sendable {
     func awaited(from selfID: PeerID) -> [PeerID: [Digest]] {
         var layers: [PeerID: [Digest]] = [:]
         for tree in state.withLock({ Array($0.trees.values) }) {
-            for holder in tree.holders where holder != selfID {
+            for holder in tree.holders.nodes where holder != selfID {
                 layers[holder, default: []] += tree.chain.layers.map(\.id)
             }
         }

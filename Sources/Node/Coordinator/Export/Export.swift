@@ -160,9 +160,9 @@ struct Export: Sendable {
             if !canDelegate {
                 []
             } else if isPush {
-                Array((trees.first?.tree.holders ?? []).prefix { $0 != selfID })
+                Array((trees.first?.tree.holders.nodes ?? []).prefix { $0 != selfID })
             } else {
-                trees.flatMap(\.tree.holders).filter { $0 != selfID }
+                trees.flatMap(\.tree.holders).nodes.filter { $0 != selfID }
             }
         if !holders.isEmpty, isPush || !hasDiskSpace(for: trees) {
             do {

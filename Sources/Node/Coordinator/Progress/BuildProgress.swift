@@ -195,7 +195,7 @@ package final class BuildProgress: Sendable {
             report.exportMoved = state.exportMoved
             return report
         }
-        for peer in report.moved.served.keys { report.servers[peer] = name(peer) }
+        for holder in report.moved.served.keys { report.servers[holder] = holder.name(name) }
         return report
     }
 

@@ -167,8 +167,8 @@ extension RemoteCacheExports {
     }
 
     /// The distinct layers of the results with their holders, sorted by id.
-    private static func layers(of entries: [Entry]) -> [(layer: LayerDescriptor, holders: [PeerID])] {
-        var layers: [Digest: (layer: LayerDescriptor, holders: Set<PeerID>)] = [:]
+    private static func layers(of entries: [Entry]) -> [(layer: LayerDescriptor, holders: [Holder])] {
+        var layers: [Digest: (layer: LayerDescriptor, holders: Set<Holder>)] = [:]
         for result in entries.compactMap(\.result) {
             for layer in result.outputs.layers {
                 layers[layer.id, default: (layer, [])].holders.formUnion(result.holders)
@@ -339,7 +339,7 @@ extension RemoteCacheExports {
     ///
     /// Without a cluster key, this node uploads all layers, because peers may not use the client's credentials.
     private func upload(
-        _ layers: [(layer: LayerDescriptor, holders: [PeerID])], to destination: CacheDestination,
+        _ layers: [(layer: LayerDescriptor, holders: [Holder])], to destination: CacheDestination,
         _ progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
         let coordinator = node.dialer.selfID
@@ -353,7 +353,8 @@ extension RemoteCacheExports {
                 return .init(
                     id: layer.id, bytes: layer.bytes,
                     holders: isHere || !isShared
-                        ? [coordinator] : holders.filter { $0 != coordinator && node.dialer.mayGetCredentials($0) })
+                        ? [coordinator]
+                        : holders.nodes.filter { $0 != coordinator && node.dialer.mayGetCredentials($0) })
             }, coordinator: coordinator)
         let written = try await shares.sorted { $0.key < $1.key }.concurrentMap { share in
             try await upload(share.value.compactMap { known[$0] }, from: share.key, to: destination.option, progress)
@@ -369,7 +370,7 @@ extension RemoteCacheExports {
     }
 
     private func upload(
-        _ share: [(layer: LayerDescriptor, holders: [PeerID])], from holder: PeerID, to cache: CacheOption,
+        _ share: [(layer: LayerDescriptor, holders: [Holder])], from holder: PeerID, to cache: CacheOption,
         _ progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
         var blobs: [Digest: Descriptor] = [:]
@@ -377,7 +378,7 @@ extension RemoteCacheExports {
         while !rest.isEmpty {
             let part = rest.prefix(CachePush.layersMax)
             rest = rest.dropFirst(part.count)
-            var holders: [PeerID] = []
+            var holders: [Holder] = []
             for holder in part.flatMap(\.holders) where !holders.contains(holder) { holders.append(holder) }
             let request = CachePush.Request(
                 build: build.request.identity, cache: cache, layers: part.map(\.layer), holders: holders,

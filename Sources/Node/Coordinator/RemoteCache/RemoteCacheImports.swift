@@ -431,7 +431,7 @@ actor RemoteCacheImports {
                     at: offer.times)
                 lineage.add(await mark.union(offer.mark))
             }
-            return (VertexResult(outputs: chains, holders: [node], lineage: lineage), backend, bytes)
+            return (VertexResult(outputs: chains, holders: [.node(node)], lineage: lineage), backend, bytes)
         } catch {
             failed.insert(id)
             guard !Task.isCancelled else { return nil }

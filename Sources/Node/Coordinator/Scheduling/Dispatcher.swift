@@ -75,10 +75,8 @@ package final class Dispatcher: Sendable {
     /// The outcome of one placement.
     private enum Attempt {
         case ended(SolverEvent)
-        /// The step has not started and that node has a free slot; or that node had the step and is draining.
-        case requeued(for: PeerID)
         /// As in `StepRequest.Outcome`.
-        case rejected(NodeCapabilities)
+        case requeued(for: PeerID), draining, rejected(NodeCapabilities)
         /// The step has not started, and only that node has the writes to its cache mounts.
         case mountsAt(PeerID)
     }
@@ -195,7 +193,6 @@ package final class Dispatcher: Sendable {
             let attempt = await execute(work, on: decision.node)
             if !request.sharedMounts.isEmpty { await scheduler.releaseMounts(of: work.id) }
             await scheduler.ended(on: decision.node)
-            let free: PeerID
             switch attempt {
             case .ended(let outcome):
                 if let cause = outcome.restartCause { work.starts.interrupted(by: cause) }
@@ -214,24 +211,21 @@ package final class Dispatcher: Sendable {
                 if reported.updateValue(capabilities, forKey: decision.node) != nil { moves.exclude(decision.node) }
                 let line = "node \(dialer.name(of: decision.node)) does not meet the step's requirements: rescheduling"
                 work.broadcaster.status(.done(line))
-                continue
             case .mountsAt(let node):
                 guard !Task.isCancelled, !moves.isWithMounts else { return .lost(work.id, on: decision.node) }
                 moves.followMounts(to: node)
-                continue
-            case .requeued(let node): free = node
-            }
-            if free == decision.node {
-                guard !Task.isCancelled, moves.evicted(from: free) else { return .lost(work.id, on: free) }
-                antiAffinity.append(free)
+            case .draining:
+                let node = decision.node
+                guard !Task.isCancelled, moves.evicted(from: node) else { return .lost(work.id, on: node) }
+                antiAffinity.append(node)
                 work.starts.interrupted(by: .drain)
-                let line = "node \(dialer.name(of: free)) is draining: restarting the step on another node"
+                let line = "node \(dialer.name(of: node)) is draining: restarting the step on another node"
                 work.broadcaster.status(.done(line))
-                continue
+            case .requeued(let free):
+                guard !Task.isCancelled, moves.requeued(for: free) else { return .lost(work.id, on: decision.node) }
+                let (busy, next) = (dialer.name(of: decision.node), dialer.name(of: free))
+                work.broadcaster.status(.done("moving from the queue of \(busy) to a free slot of \(next)"))
             }
-            guard !Task.isCancelled, moves.requeued(for: free) else { return .lost(work.id, on: decision.node) }
-            let (busy, next) = (dialer.name(of: decision.node), dialer.name(of: free))
-            work.broadcaster.status(.done("moving from the queue of \(busy) to a free slot of \(next)"))
         }
         return .unplaceable(work.id, reason: await scheduler.explain(moves.request.constraints, reported: reported))
     }
@@ -326,6 +320,7 @@ package final class Dispatcher: Sendable {
         case .failed(let failure): return .ended(failed(failure, of: work, on: node))
         case .inputLost(let index): return .ended(.inputLost(work.id, input: index))
         case .requeued(let free): return .requeued(for: free)
+        case .draining: return .draining
         case .rejected(let capabilities): return .rejected(capabilities)
         case .blocked(.elsewhere(let holder)): return .mountsAt(holder)
         case .blocked(.missing(let writes)):
@@ -346,8 +341,8 @@ package final class Dispatcher: Sendable {
                 $0.seconds = seconds
                 $0.moved = moved
             }
-            let holder = record.result.holders.first ?? node
-            if merged, holder != node { work.broadcaster.place(on: dialer.name(of: holder)) }
+            let holder = record.result.holders.first ?? .node(node)
+            if merged, holder.node != node { work.broadcaster.place(on: dialer.name(of: holder)) }
             return .ended(.finished(work.id, record.result, merged ? .merged(with: holder) : .executed(on: node)))
         }
     }

@@ -59,7 +59,7 @@ package struct ContentDigests: NodeComponent {
             do { return try await digest(ofLocal: tree.chain, selections) } catch is CorruptDataError {}
         }
         var last: any Error = LayersUnavailable(layer: tree.chain.id, holdersTried: 0)
-        for holder in tree.holders where dialer.isLive(holder) && holder != dialer.selfID {
+        for holder in tree.holders.nodes where dialer.isLive(holder) && holder != dialer.selfID {
             do {
                 return try await PeerClient(dialer: dialer).content(
                     tree.chain, selections, scopePath: DiskWrite.account?.scopePath ?? "", at: holder)

@@ -129,7 +129,7 @@ extension SolverShell {
     }
 
     /// The holders of a result that the solver did not have to look up.
-    private func holders(of id: VertexID, _ key: CacheKey?) async -> [PeerID] {
+    private func holders(of id: VertexID, _ key: CacheKey?) async -> [Holder] {
         guard let key, let (scope, isSecret) = solver.access(of: id) else { return [] }
         let records = readable(in: scope, by: solver.builds(of: id), isSecret: isSecret)
         guard let record = await records.find(key, queriesAll: true), !hasExpired(record, for: id) else { return [] }

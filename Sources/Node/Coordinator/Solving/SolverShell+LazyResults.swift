@@ -53,7 +53,7 @@ extension SolverShell {
             }
             hit.result.outputs[output] = chain
         }
-        hit.result.holders = [dialer.selfID]
+        hit.result.holders = [.node(dialer.selfID)]
         return hit
     }
 }

@@ -22,7 +22,9 @@ extension SolverShell {
         var layers: [PeerID: Set<Digest>] = [:]
         for result in solver.neededResults {
             let chains = result.outputs.layers.map(\.id)
-            for holder in result.holders where holder != dialer.selfID { layers[holder, default: []].formUnion(chains) }
+            for holder in result.holders.nodes where holder != dialer.selfID {
+                layers[holder, default: []].formUnion(chains)
+            }
         }
         for client in clients.values {
             for (holder, trees) in client.debugSnapshots.awaited(from: dialer.selfID) {
@@ -36,7 +38,7 @@ extension SolverShell {
     ///
     /// Garbage collection reads this each time, so nothing stays pinned for a finished build.
     package var neededLocalLayers: Set<Digest> {
-        let results = solver.neededResults.filter { $0.holders.contains(dialer.selfID) }
+        let results = solver.neededResults.filter { $0.holders.contains(.node(dialer.selfID)) }
         return Set(results.flatMap(\.outputs.layers).map(\.id))
     }
 
@@ -61,7 +63,7 @@ extension SolverShell {
     /// The peers at which a running build may have leases; nil if it continues at another coordinator and keeps them.
     func leaseHolders(of build: BuildID) -> Set<PeerID>? {
         guard let client = clients[build], client.link?.isLost != true else { return nil }
-        let holders = solver.outcomes(for: build).values.flatMap { $0.result?.holders ?? [] }
+        let holders = solver.outcomes(for: build).values.flatMap { $0.result?.holders.nodes ?? [] }
         return client.executors.union(holders).subtracting([dialer.selfID])
     }
 

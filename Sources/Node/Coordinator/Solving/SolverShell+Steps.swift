@@ -96,13 +96,13 @@ extension SolverShell {
         work.step.invalidationsChecksum = records.invalidations.checksum(forStepThatRefreshes: refreshes)
         let known = records.invalidations.table.newest(of: assignment.key, in: build.scope)
         // Only a revocation can be newer than the build and still apply to its own results.
-        let generationMin = refreshes && known?.holder != nil ? 0 : known?.generation ?? 0
+        let generationMin = refreshes && known?.reason != .revoked ? 0 : known?.generation ?? 0
         let replacement = refreshes ? client.generation : generation(replacing: assignment.key, of: id)
         work.step.generation = max(generationMin, replacement ?? 0)
         work.placed = { await self.placed(id, on: $0) }
         var outcome: SolverEvent =
             if let record = await prepareForFailover(&work, client) {
-                .finished(id, record.result, .merged(with: record.result.holders.first ?? dialer.selfID))
+                .finished(id, record.result, .merged(with: record.result.holders.first ?? .node(dialer.selfID)))
             } else {
                 await dispatcher.run(work)
             }
@@ -130,7 +130,8 @@ extension SolverShell {
         handle(outcome)
         // A revocation may have arrived before the result.
         if case .finished = outcome,
-            let entry = records.invalidations.table.newest(of: assignment.key, in: build.scope), entry.holder == nil
+            let entry = records.invalidations.table.newest(of: assignment.key, in: build.scope),
+            entry.reason == .revoked
         {
             invalidated([entry])
         }

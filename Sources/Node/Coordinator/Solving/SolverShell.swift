@@ -259,7 +259,7 @@ package actor SolverShell: NodeComponent, ResultUser {
             }
         case .cancel(let id): jobs.cancel(jobName(of: id))
         case .alias(let alias, let record):
-            guard record.result.holders.contains(dialer.selfID) else { break }
+            guard record.result.holders.contains(.node(dialer.selfID)) else { break }
             jobs.start(for: .current) { [records, logger] in
                 do {
                     try await records.add(alias: alias.scoped(record.scope), reads: record.reads, to: record.scopedKey)
@@ -323,11 +323,11 @@ package actor SolverShell: NodeComponent, ResultUser {
             records.meters.update { $0.stepsSavedByDeduplication += others }
         }
         broadcaster.updateReport { report in
-            report.node = dialer.name(of: outcome.node)
+            report.node = dialer.name(of: outcome.holder)
             switch outcome {
             case .executed: report.outcome = isLoaded ? .loaded : .executed
             case .merged: report.outcome = .merged
-            case .cached(let node): report.outcome = node == dialer.selfID ? .cachedLocal : .cachedPeer
+            case .cached(let holder): report.outcome = holder.node == dialer.selfID ? .cachedLocal : .cachedPeer
             }
         }
     }

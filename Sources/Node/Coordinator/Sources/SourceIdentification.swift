@@ -201,7 +201,7 @@ struct SourceIdentification: SourceResolver {
         let identity = [digest.description] + (time.map { [String($0)] } ?? [])
         return SourceIdentity(
             key: CacheKeyDerivation.sourceKey(kind: kind, identity: identity),
-            result: VertexResult(outputs: [chain], holders: [dialer.selfID]))
+            result: VertexResult(outputs: [chain], holders: [.node(dialer.selfID)]))
     }
 
     private func layout(
@@ -239,7 +239,7 @@ struct SourceIdentification: SourceResolver {
                 digest, platform: platform, attributes: attributes, in: blobs, scope: scope, progress: progress)
         }
         await metadata.layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
-        let result = VertexResult(outputs: [chain], holders: [dialer.selfID])
+        let result = VertexResult(outputs: [chain], holders: [.node(dialer.selfID)])
         found.result = result
         guard !reader.isDryRun else { return found }
         try await records.add(

@@ -15,7 +15,7 @@ extension Node {
     ) async throws {
         var nodes = nodes
         if let bucket = status.bucket {
-            let name = peers.cluster.name(of: .bucket)
+            let name = Holder.bucketName
             // Other clusters may use the bucket, so `prune` applies to it only if it is named.
             let isListed = if case .list = request { nodes.isEmpty } else { false }
             if isListed || nodes.contains(name) {

@@ -22,7 +22,8 @@ struct NodeImages: SavedImageBackend {
     var blobs: any SavedBlobReader { savedBlobs }
 
     func holderNames(of image: SavedImage) -> [String] {
-        (image.holders.filter(cluster.isLive) + (service.isInBucket(image) ? [.bucket] : [])).map(cluster.name)
+        image.holders.filter(cluster.isLive).map { cluster.name(of: $0) }
+            + (service.isInBucket(image) ? [Holder.bucketName] : [])
     }
 
     func push(_ push: ImagePush, progress: @escaping @Sendable (String) -> Void) async throws {

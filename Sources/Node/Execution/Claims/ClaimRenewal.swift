@@ -136,7 +136,7 @@ struct ClaimRenewal: Sendable {
             }
             guard case .outcome(.record(let record)) = response else { return response }
             if let confirmed = await confirm(record) { return .outcome(.record(confirmed)) }
-            rejected = record.result.holders.first
+            rejected = record.result.holders.nodes.first
         }
         return nil
     }

@@ -14,7 +14,7 @@ final class ClaimWaiter: Sendable {
     private static let retryDelay = Duration.milliseconds(250)
 
     private let executor: Executor
-    private let execution: StepRequest
+    private let execution: StepRun
     private let observer: StepRequest.Observer
     /// The node that currently holds the claim.
     private let currentHolder = Mutex<PeerID?>(nil)
@@ -28,7 +28,7 @@ final class ClaimWaiter: Sendable {
         case timedOut
     }
 
-    init(_ executor: Executor, for execution: StepRequest, _ observer: StepRequest.Observer) {
+    init(_ executor: Executor, for execution: StepRun, _ observer: StepRequest.Observer) {
         (self.executor, self.execution, self.observer) = (executor, execution, observer)
     }
 

@@ -151,7 +151,7 @@ final class SharedRun: Sendable {
 
 extension SharedRun.Follower {
     /// Creates the follower for the requester of `execution`.
-    init(_ execution: StepRequest, _ observer: StepRequest.Observer) {
+    init(_ execution: StepRun, _ observer: StepRequest.Observer) {
         self.init(observer: observer, session: execution.session, link: execution.link)
     }
 }

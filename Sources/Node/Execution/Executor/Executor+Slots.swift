@@ -25,7 +25,7 @@ extension Executor {
     /// untrusted step is retried beside the others, or it could keep the node empty. If it is not retried here, its
     /// failure has an `OOMKill`, by which the coordinator looks for a larger node.
     func inSlot<T: Sendable>(
-        _ execution: StepRequest, _ observer: StepRequest.Observer,
+        _ execution: StepRun, _ observer: StepRequest.Observer,
         _ body: @Sendable (StepResourceOptions) async throws -> T
     ) async throws -> T {
         var request = SlotRequest(
@@ -39,13 +39,10 @@ extension Executor {
             if request.account.isUntrusted, let bytes = runner.node.memory?.untrustedBytes {
                 request.estimate?.memoryBytes = min(execution.estimate?.memoryBytes ?? 0, bytes - bytes / 16)
             }
-            if let value = try await attempt(request, isRetry: false, execution, observer, body) { return value }
-            execution.starts.interrupted(by: .outOfMemory)
-            request.isExclusive = !request.account.isUntrusted
-            guard let value = try await attempt(request, isRetry: true, execution, observer, body) else {
-                preconditionFailure("\(execution.name) was to run a third time")
+            while true {
+                request.isExclusive = execution.starts.runsAlone && !request.account.isUntrusted
+                if let value = try await attempt(request, execution, observer, body) { return value }
             }
-            return value
         case .file, .merge, .diff:
             let notice = notice("\(fileSlots.count) file operation slots", observer)
             return try await fileSlots.withSlot(request, notice: notice) { _ in try await body(StepResourceOptions()) }
@@ -55,7 +52,7 @@ extension Executor {
 
     /// Runs a step in a slot and reports its usage; returns nil if it must be retried.
     private func attempt<T: Sendable>(
-        _ request: SlotRequest, isRetry: Bool, _ execution: StepRequest, _ observer: StepRequest.Observer,
+        _ request: SlotRequest, _ execution: StepRun, _ observer: StepRequest.Observer,
         _ body: @Sendable (StepResourceOptions) async throws -> T
     ) async throws -> T? {
         let (requestedAt, wait) = (clock.elapsed, Span.begin("wait for a slot"))
@@ -76,7 +73,7 @@ extension Executor {
             }
             do { return try await body(share) } catch let error as OperationError where error.exitCode != nil {
                 guard case (let use, let kill?)? = report.withLock({ $0 }) else { throw error }
-                let runsAgain = !isRetry && Self.mayFitAlone(use, error)
+                let runsAgain = Self.mayFitAlone(use, error) && execution.starts.next(after: .outOfMemory) != .report
                 let line = oomMessage(kill, use, request, limitBytes: execution.memoryLimitBytes, runsAgain: runsAgain)
                 observer.log(2, Array("peerbuild: \(line)\n".utf8))
                 logger.warning("\(line)", metadata: ["step": "\(execution.name)"])

@@ -97,7 +97,7 @@ package struct Executor: Sendable {
             case .finished(_, let merged, _, _): label = merged ? "shared" : "ran"
             case .failed(let cause): (label, failure) = ("failed", cause.message)
             case .inputLost: label = "input lost"
-            case .requeued, .rejected, .blocked: label = "moved"
+            case .requeued, .draining, .rejected, .blocked: label = "moved"
             }
             span.attributes["peerbuild.outcome"] = label
             return outcome
@@ -108,14 +108,11 @@ package struct Executor: Sendable {
     }
 
     /// Runs the vertex unless a record of its key is found; waits while another node runs it.
-    package func execute(_ execution: StepRequest, _ observer: StepRequest.Observer) async throws -> StepRequest.Outcome
-    {
-        var execution = execution
-        runner.restrict(&execution.build)
-        if execution.ignoresCache {
-            guard let key = execution.keyInBuild else { return try await run(execution, observer) }
-            (execution.key, execution.commonKey) = (key, execution.key)
-        }
+    package func execute(_ request: StepRequest, _ observer: StepRequest.Observer) async throws -> StepRequest.Outcome {
+        var restricted = request
+        runner.restrict(&restricted.build)
+        let execution = StepRun(restricted)
+        if request.ignoresCache, request.keyInBuild == nil { return try await run(execution, observer) }
         var state = ExecutionState()
         var effect = state.handle(.started)
         while true {
@@ -148,7 +145,7 @@ package struct Executor: Sendable {
 
     /// Runs the step as a shared run, which continues after this caller leaves if it has other followers.
     private func runClaimed(
-        _ execution: StepRequest, _ claim: GrantedClaim, _ observer: StepRequest.Observer
+        _ execution: StepRun, _ claim: GrantedClaim, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome {
         if let outcome = try await joined(execution, claim, observer) { return outcome }
         // A key whose arbiter has changed may run twice here, so each run has its own job.
@@ -171,7 +168,7 @@ package struct Executor: Sendable {
     /// Joins a local run of the key that another arbiter granted; returns nil if there is none or it has no usable
     /// outcome.
     private func joined(
-        _ execution: StepRequest, _ claim: GrantedClaim, _ observer: StepRequest.Observer
+        _ execution: StepRun, _ claim: GrantedClaim, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome? {
         guard let run = runs.run(of: execution.scopedKey) else { return nil }
         do {
@@ -183,7 +180,7 @@ package struct Executor: Sendable {
                 // The step would fail again, and its output has already been streamed.
                 jobs.start { await claim.finish(.failed(failure)) }
                 return .failed(failure)
-            case .finished, .failed, .inputLost, .requeued, .rejected, .blocked, nil: return nil
+            case .finished, .failed, .inputLost, .requeued, .draining, .rejected, .blocked, nil: return nil
             }
         } catch {
             guard Task.isCancelled else { return nil }
@@ -192,9 +189,9 @@ package struct Executor: Sendable {
         }
     }
 
-    private func perform(_ execution: StepRequest, _ granted: GrantedClaim, _ shared: SharedRun) async {
+    private func perform(_ execution: StepRun, _ granted: GrantedClaim, _ shared: SharedRun) async {
         let renewal = ClaimRenewal(claims: claims, key: execution.scopedKey, run: shared, runs: runs) { record in
-            for holder in record.result.holders {
+            for holder in record.result.holders.nodes {
                 if let known = usable(await confirm(execution.scopedKey, at: holder), for: execution) { return known }
             }
             return nil
@@ -222,7 +219,7 @@ package struct Executor: Sendable {
     }
 
     private func run(
-        _ execution: StepRequest, _ observer: StepRequest.Observer
+        _ execution: StepRun, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome {
         let stats = TransferStats()
         // Pins the inputs and outputs until the outcome is known, also while GC frees space for another attempt.
@@ -246,25 +243,16 @@ package struct Executor: Sendable {
     }
 
     private func run(
-        _ execution: StepRequest, in held: LayerPins, _ observer: StepRequest.Observer, _ stats: TransferStats
+        _ execution: StepRun, in held: LayerPins, _ observer: StepRequest.Observer, _ stats: TransferStats
     ) async throws -> StepRequest.Outcome {
         var execution = execution
-        // Read the generation before the step reads anything, so that a later invalidation applies to this run too.
-        execution.revocationGeneration = records.invalidations.table.revocationGeneration
-        if !execution.refreshes {
-            let newest = records.invalidations.table.newest(of: execution.key, in: execution.build.scope)
-            execution.generation = max(execution.generation, newest?.generation ?? 0)
-        }
-        if execution.operation.usesSecrets { execution.lineage.markSecret() }
-        execution.secretUse = SecretUse(inputs: execution.sourceMark.union(execution.lineage.accessMark))
-        // The fetch replaces inputs with the parts that the step reads, which only this node has.
-        let requested = execution
+        execution.begin(with: records.invalidations.table)
         let lost = try await waiting.arriving(execution) {
             try await Span.around("fetch inputs") { try await runner.fetchInputs(of: &execution, in: held, observer) }
         }
         if let lost { return .inputLost(lost) }
         let ready = execution
-        let prefetch: @Sendable (PeerID) async throws -> Void = { try await prefetchInputs(of: requested, at: $0) }
+        let prefetch: @Sendable (PeerID) async throws -> Void = { try await prefetchInputs(of: ready.request, at: $0) }
         let (outputs, seconds) = try await waiting.queueing(ready, prefetch: prefetch) { begin in
             try await inSlot(ready, observer) { share in
                 try begin()
@@ -284,7 +272,7 @@ package struct Executor: Sendable {
     // MARK: Records
 
     /// Returns the record if it is valid and derives from the same runs as the step's inputs.
-    func usable(_ record: FoundRecord?, for execution: StepRequest) -> FoundRecord? {
+    func usable(_ record: FoundRecord?, for execution: StepRun) -> FoundRecord? {
         guard let record, !record.isKeyOnly, record.result.lineage.agrees(with: execution.lineage) else { return nil }
         // A record under the build-specific key is the build's own run from before a failover.
         guard execution.commonKey == nil else { return record }
@@ -299,7 +287,7 @@ package struct Executor: Sendable {
     }
 
     /// Stores the outputs of a run with their lineage, and announces them.
-    func record(_ outputs: [LayerChain?], of execution: StepRequest, seconds: Double) async throws -> FoundRecord {
+    func record(_ outputs: [LayerChain?], of execution: StepRun, seconds: Double) async throws -> FoundRecord {
         let (key, now) = (execution.commonKey ?? execution.key, clock.unixNanoseconds)
         let scope = execution.build.scope
         var lineage = execution.lineage
@@ -310,11 +298,12 @@ package struct Executor: Sendable {
             lineage.markOrigin(execution.build, at: now, after: execution.revocationGeneration)
         }
         let result = VertexResult(
-            outputs: Self.settingCreationTime(outputs, at: now), holders: [dialer.selfID], lineage: lineage)
+            outputs: Self.settingCreationTime(outputs, at: now), holders: [.node(dialer.selfID)], lineage: lineage)
         let record = FoundRecord(canonicalKey: key, result: result, reads: execution.reads, scope: scope)
-        records.bucket?[markOf: record.bucketVersion] = execution.sourceMark
+        var stored = record
+        stored.sourceMark = execution.sourceMark
         try await records.add(
-            record, key: record.scopedKey, aliases: execution.aliases.map { $0.scoped(scope) }, cost: seconds,
+            stored, key: record.scopedKey, aliases: execution.aliases.map { $0.scoped(scope) }, cost: seconds,
             name: execution.name)
         if key != execution.key {
             // Not an alias, which would lead to any current or later result of the common key, also on a replica's
@@ -348,7 +337,8 @@ extension VertexResult {
     ///
     /// Nil if the operation has no runs.
     package func refresh(of key: CacheKey, in scope: CacheScope) -> Invalidation? {
-        guard let run = lineage[key], let holder = holders.first else { return nil }
-        return Invalidation(key: key.scoped(scope), generation: run.generation, holder: holder, scope: scope)
+        guard let run = lineage[key], let node = holders.nodes.first else { return nil }
+        return Invalidation(
+            key: key.scoped(scope), generation: run.generation, reason: .replaced(by: node), scope: scope)
     }
 }

@@ -9,7 +9,7 @@ package import Solver
 internal import Synchronization
 package import Worker
 
-/// A request to run one vertex.
+/// A request to run one vertex; its executor does not change it (`StepRun`).
 package struct StepRequest: Sendable {
     /// Identifies the step's client sessions at the coordinator.
     var requester: Requester
@@ -36,8 +36,6 @@ package struct StepRequest: Sendable {
     package var generation: Int64 = 0
     /// The coordinator's `Invalidations.checksum`; an executor with another one catches up with the coordinator.
     package var invalidationsChecksum: UInt64 = 0
-    /// The executor's `InvalidationTable.revocationGeneration` when the run began.
-    var revocationGeneration: Int64 = 0
     /// See `Assignment.lineage`.
     package var lineage = Lineage()
     package var reads = Lineage()
@@ -48,10 +46,6 @@ package struct StepRequest: Sendable {
     /// The build-specific key of a step that ignores the cache, under which a later coordinator of the build finds the
     /// run.
     package var keyInBuild: CacheKey?
-    /// The key that all builds share, while `key` is build-specific.
-    ///
-    /// The result is stored under it too.
-    var commonKey: CacheKey?
     /// See `OperationContext.resetMounts`.
     package var resetMounts: Set<String> = []
     /// Whether another node sent the request.
@@ -66,8 +60,6 @@ package struct StepRequest: Sendable {
     package var excludedNodes: [PeerID]?
     /// The requirements by which the coordinator chose this node.
     package var constraints = PlacementConstraints()
-    /// See `OperationContext.secretUse`; each run has its own.
-    var secretUse = SecretUse()
     package var mountRequirements = MountRequirements()
     /// The starts of its process so far; the executor continues the count.
     package var starts = StepStarts()
@@ -76,9 +68,6 @@ package struct StepRequest: Sendable {
 
     /// The build's `--memory`; nil for none.
     package var memoryLimitBytes: Int64? { resources.flatMap { $0.memory > 0 ? $0.memory : nil } }
-
-    /// The key under which the step is claimed, shared and recorded.
-    var scopedKey: CacheKey { key.scoped(build.scope) }
 
     package init(
         requester: Requester, build: BuildIdentity, coordinator: PeerID, operation: Pb_Op,
@@ -144,9 +133,9 @@ package struct StepRequest: Sendable {
         case failed(VertexFailure)
         case inputLost(Int)
         /// The step did not start, and that node has a free slot.
-        ///
-        /// A draining node names itself.
         case requeued(for: PeerID)
+        /// A drain has evicted the step from its node.
+        case draining
         /// The node does not satisfy the constraints, or lost its step network during the run; it has these capabilities.
         case rejected(NodeCapabilities)
         /// The step did not start, because its cache mounts lack the writes of earlier steps.
@@ -157,27 +146,9 @@ package struct StepRequest: Sendable {
             switch self {
             case .finished(let record, _, _, _): record.result.outputs.compactMap(\.self)
             case .failed(let failure): failure.left.compactMap { $0?.chain }
-            case .inputLost, .requeued, .rejected, .blocked: []
+            case .inputLost, .requeued, .draining, .rejected, .blocked: []
             }
         }
-    }
-}
-
-extension StepRequest {
-    /// Returns the context for a run on a node, without its disk limit and CPU counter.
-    package func context(on node: PeerID, named name: String, _ observer: Observer) -> OperationContext {
-        var context = OperationContext(session: session, build: build, log: observer.log, progress: observer.progress)
-        context.ignoresCache = refreshes
-        context.secretUse = secretUse
-        context.provenSources = provenSources
-        context.resetMounts = resetMounts
-        context.mountRequirements = mountRequirements
-        context.onFailure = failedMounts?.handler
-        context.willStart = { [starts] writes, branches in
-            let cause = try starts.start(writing: writes)
-            observer.attemptBegan(StepStart(node: node, nodeName: name, cause: cause, branches: branches))
-        }
-        return context
     }
 }
 
@@ -193,11 +164,17 @@ package final class StepStarts: Sendable {
 
     package func interrupted(by cause: StepStart.Cause) { state.withLock { $0.attempts.interrupted(by: cause) } }
 
+    var runsAlone: Bool { state.withLock(\.attempts.runsAlone) }
+
+    func next(after failure: StepAttempts.Failure) -> StepAttempts.Action {
+        state.withLock { $0.attempts.next(after: failure) }
+    }
+
     package func started(reporting cause: StepStart.Cause?) -> StepStart.Cause {
         state.withLock { $0.attempts.started(reporting: cause) }
     }
 
-    fileprivate func start(writing writes: [MountWrite]) throws -> StepStart.Cause? {
+    func start(writing writes: [MountWrite]) throws -> StepStart.Cause? {
         try state.withLock { state in
             state.writes = writes
             return try state.attempts.start()
@@ -217,7 +194,7 @@ final class FailedStepMounts: Sendable {
     /// Attaches the mounts to the failure.
     func add(to failure: inout VertexFailure, holder: PeerID) {
         let (trees, action) = state.withLock(\.self)
-        failure.left = trees.map { tree in tree.map { .init(chain: $0, holders: [holder]) } }
+        failure.left = trees.map { tree in tree.map { .init(chain: $0, holders: [.node(holder)]) } }
         failure.action = action
     }
 }

@@ -41,17 +41,17 @@ package protocol StepRunner: Sendable {
     ///
     /// Every error other than cancellation becomes an outcome that names its cause.
     func supervise(
-        _ step: StepRequest, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
+        _ step: StepRun, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
     ) async throws -> StepRequest.Outcome
     /// Fetches and pins the step's inputs; returns the index of an input that no node delivers, if any.
     func fetchInputs(
-        of step: inout StepRequest, in pins: LayerPins, _ observer: StepRequest.Observer
+        of step: inout StepRun, in pins: LayerPins, _ observer: StepRequest.Observer
     ) async throws -> Int?
     /// Waits until GC has freed enough disk space for a step.
     func waitForDiskSpace(_ progress: @escaping OperationContext.Progress) async throws
     /// Runs the operation on inputs that are on this node, and returns its outputs.
     func run(
-        _ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
+        _ step: StepRun, _ observer: StepRequest.Observer, _ share: StepResourceOptions
     ) async throws -> [LayerChain?]
 }
 

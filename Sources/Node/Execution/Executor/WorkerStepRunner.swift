@@ -83,9 +83,11 @@ package struct WorkerStepRunner: StepRunner {
     package func prefetchNow(_ snapshots: [SnapshotSelection]) async throws { try await prefetcher.fetchNow(snapshots) }
 
     package func supervise(
-        _ execution: StepRequest, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
+        _ execution: StepRun, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
     ) async throws -> StepRequest.Outcome {
-        guard await capabilities.admits(execution, awaitsProbe: !dialer.livePeers.isEmpty) else { return rejection }
+        guard await capabilities.admits(execution.request, awaitsProbe: !dialer.livePeers.isEmpty) else {
+            return rejection
+        }
         if case .exec = execution.operation.op {
             var options = OptionCheck(execution.operation)
             if let resources = execution.resources { options.add(resources) }
@@ -102,28 +104,43 @@ package struct WorkerStepRunner: StepRunner {
             }
             return try await fetcher.charging(execution.build.scope) {
                 try DiskWrite.requireRoom(for: 0)
-                return try await CorruptDataError.retrying { _ in
-                    try await disk.retryingOnDiskFull(observer.progress) {
-                        do { return try await attempt() } catch {
-                            execution.starts.interrupted(by: error is CorruptDataError ? .corruptData : .diskFull)
-                            throw error
-                        }
-                    }
-                }
+                return try await retrying(execution, observer.progress, attempt)
             }
         } catch let error as CancellationError {
             throw error
         } catch {
             try Task.checkCancellation()
-            if await capabilities.lostNetwork(during: execution, since: admitted, error) { return rejection }
+            if await capabilities.lostNetwork(during: execution.request, since: admitted, error) { return rejection }
             return .failed(await failure(error, of: execution))
+        }
+    }
+
+    /// Repeats `attempt` after a full disk or damaged data, as `StepAttempts` decides.
+    private func retrying(
+        _ execution: StepRun, _ progress: @escaping OperationContext.Progress,
+        _ attempt: () async throws -> StepRequest.Outcome
+    ) async throws -> StepRequest.Outcome {
+        while true {
+            do { return try await attempt() } catch {
+                try Task.checkCancellation()
+                let isDiskFull = await disk.isOutOfSpace(error)
+                guard isDiskFull || error is CorruptDataError else { throw error }
+                switch execution.starts.next(after: isDiskFull ? .diskFull : .corruptData) {
+                case .retryHere(.collectGarbage(let isLast)):
+                    let hasRoom = try await disk.makeRoom(after: error, isLast: isLast, progress)
+                    guard hasRoom || error is CorruptDataError else { throw error }
+                // The damaged layer is quarantined, so the next attempt fetches it.
+                case .retryHere: continue
+                case .report: throw error
+                }
+            }
         }
     }
 
     private var rejection: StepRequest.Outcome { .rejected(capabilities.node.capabilities) }
 
     /// Builds a failure with its cause, and probes the runtime if the error leaves the cause open.
-    private func failure(_ error: any Error, of execution: StepRequest) async -> VertexFailure {
+    private func failure(_ error: any Error, of execution: StepRun) async -> VertexFailure {
         if let missing = error as? MissingCapability {
             return VertexFailure(missing.reason, cause: .node(missing.fault))
         }
@@ -149,7 +166,7 @@ package struct WorkerStepRunner: StepRunner {
     }
 
     package func fetchInputs(
-        of execution: inout StepRequest, in held: LayerPins, _ observer: StepRequest.Observer
+        of execution: inout StepRun, in held: LayerPins, _ observer: StepRequest.Observer
     ) async throws -> Int? {
         let reads = InputDependency.reads(of: execution.operation, inputs: execution.inputs.count)
         var preempted: [SnapshotSelection] = []
@@ -180,7 +197,7 @@ package struct WorkerStepRunner: StepRunner {
     }
 
     package func run(
-        _ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
+        _ step: StepRun, _ observer: StepRequest.Observer, _ share: StepResourceOptions
     ) async throws -> [LayerChain?] {
         let outputs = try await fetcher.integrity.reading(
             step.inputs.flatMap(\.chain.layers),
@@ -197,7 +214,7 @@ package struct WorkerStepRunner: StepRunner {
     }
 
     /// Lets the layers that a step mounts for the first time take their files from those that they supersede.
-    private func retireEarlierVersions(ofInputsOf step: StepRequest) async throws {
+    private func retireEarlierVersions(ofInputsOf step: StepRun) async throws {
         let (snapshots, operation) = (fetcher.snapshots, step.operation)
         let mounted = Set(operation.exec.mounts.map(\.input) + operation.file.actions.map(\.input))
         let layers = step.inputs.enumerated().filter { mounted.contains(Int64($0.offset)) }
@@ -211,7 +228,7 @@ package struct WorkerStepRunner: StepRunner {
 
     /// Runs the operation on local inputs.
     private func operate(
-        _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
+        _ execution: StepRun, _ observer: StepRequest.Observer, _ share: StepResourceOptions
     ) async throws -> [LayerChain?] {
         var context = execution.context(on: dialer.selfID, named: dialer.name(of: dialer.selfID), observer)
         context.diskLimit = await disk.stepLimit

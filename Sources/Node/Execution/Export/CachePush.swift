@@ -28,11 +28,11 @@ package struct CachePush: Sendable {
         package var cache: CacheOption
         package var layers: [LayerDescriptor]
         /// The nodes that hold the layers, if this one does not.
-        package var holders: [PeerID]
+        package var holders: [Holder]
         package var session: (any StepSession)?
 
         package init(
-            build: BuildIdentity, cache: CacheOption, layers: [LayerDescriptor], holders: [PeerID],
+            build: BuildIdentity, cache: CacheOption, layers: [LayerDescriptor], holders: [Holder],
             session: (any StepSession)?
         ) {
             self.build = build
@@ -157,7 +157,7 @@ package struct CachePush: Sendable {
         return Request(
             build: try PeerMessage.identity(message.build),
             cache: CacheOption(type: message.type, attributes: message.attributes),
-            layers: try message.layers.map(PeerMessage.layer), holders: [coordinator],
+            layers: try message.layers.map(PeerMessage.layer), holders: [.node(coordinator)],
             session: message.hasSession_p
                 ? RemoteSession(requester: .build(BuildID(message.build.id)), coordinator: coordinator, dialer: dialer)
                 : nil)

@@ -64,7 +64,7 @@ package struct ExecutionService: NodeComponent {
             let execution = try Self.execution(request, session, link)
             // A coordinator of version 0.2.0 would run the next step on a node that cannot get this one's writes.
             guard request.hasMounts || execution.operation.cacheMounts.isEmpty else {
-                try await stream.send(Self.event(.rejected(executor.runner.node.capabilities)))
+                try await stream.send(event(.rejected(executor.runner.node.capabilities)))
                 return await stream.finish()
             }
             do {
@@ -72,7 +72,7 @@ package struct ExecutionService: NodeComponent {
                     try await executor.executeInSpan(caughtUp(execution), $0)
                 }
             } catch is StepEvictions.Evicted where request.movable {
-                try await stream.send(Self.event(.requeued(for: dialer.selfID)))
+                try await stream.send(event(.draining))
                 return await stream.finish()
             }
         }
@@ -125,7 +125,7 @@ package struct ExecutionService: NodeComponent {
                 // Lease the outputs until the coordinator, which only learns of them now, renews the lease.
                 executor.records.retain(
                     outcome.trees.flatMap(\.layers).map(\.id), for: BuildTraceContext.current?.build ?? "")
-                return Self.event(outcome)
+                return event(outcome)
             }
             group.addTask {
                 try await link.detectingLoss { try await events.send(to: stream) }
@@ -199,7 +199,7 @@ package struct ExecutionService: NodeComponent {
         return execution
     }
 
-    private static func event(_ outcome: StepRequest.Outcome) -> Peerbuild_Peer_V1_ExecuteEvent {
+    private func event(_ outcome: StepRequest.Outcome) -> Peerbuild_Peer_V1_ExecuteEvent {
         .with {
             switch outcome {
             case .finished(let record, let merged, let moved, let seconds):
@@ -210,6 +210,7 @@ package struct ExecutionService: NodeComponent {
             case .failed(let failure): $0.failed = PeerMessage.failure(failure)
             case .inputLost(let index): $0.inputLost = UInt32(index)
             case .requeued(let node): $0.requeuedFor = node.rawValue
+            case .draining: $0.requeuedFor = dialer.selfID.rawValue
             case .rejected(let capabilities): $0.rejected = capabilities.rawValue
             case .blocked(.missing(let writes)): $0.missingWrites.required = PeerMessage.words(writes)
             case .blocked(.elsewhere(let node)): $0.mountsAt = node.rawValue

@@ -47,10 +47,11 @@ package final class RemoteExecution: NodeComponent {
     ///
     /// Returns false if the peer is not running the key. `joined` is called for each event of the run.
     func join(
-        _ execution: StepRequest, at peer: PeerID, _ observer: StepRequest.Observer,
+        _ execution: StepRun, at peer: PeerID, _ observer: StepRequest.Observer,
         joined: @escaping @Sendable () -> Void
     ) async throws -> Bool {
-        try await run(joinRequest(execution), on: peer, execution.link, observer, joined: joined) != nil
+        let request = joinRequest(execution.request, key: execution.key)
+        return try await run(request, on: peer, execution.link, observer, joined: joined) != nil
     }
 
     /// Returns nil if the peer has no run to join.
@@ -83,6 +84,8 @@ package final class RemoteExecution: NodeComponent {
                         moved: PeerMessage.moved(finished), seconds: finished.seconds)
                 case .failed(let failure): return .failed(PeerMessage.failure(failure))
                 case .inputLost(let index): return .inputLost(Int(index))
+                // A draining node names itself, as in version 0.2.0.
+                case .requeuedFor(peer.rawValue): return .draining
                 case .requeuedFor(let node): return .requeued(for: PeerID(rawValue: node))
                 case .rejected(let bits): return .rejected(NodeCapabilities(rawValue: bits))
                 case .missingWrites(let writes): return .blocked(.missing(PeerMessage.writes(writes.required)))
@@ -119,18 +122,18 @@ package final class RemoteExecution: NodeComponent {
     }
 
     /// Returns a request without an operation, which joins the run of the key.
-    private func joinRequest(_ execution: StepRequest) -> Peerbuild_Peer_V1_ExecuteRequest {
+    private func joinRequest(_ execution: StepRequest, key: CacheKey) -> Peerbuild_Peer_V1_ExecuteRequest {
         .with {
             $0.requester = PeerMessage.requester(execution.requester)
             $0.build = PeerMessage.identity(execution.build)
             $0.coordinator = execution.coordinator.rawValue
-            $0.key = Data(execution.key.digest.bytes)
+            $0.key = Data(key.digest.bytes)
             $0.hasSession_p = execution.session != nil
         }
     }
 
     private func request(_ execution: StepRequest) throws -> Peerbuild_Peer_V1_ExecuteRequest {
-        var request = joinRequest(execution)
+        var request = joinRequest(execution, key: execution.key)
         request.operation = try execution.operation.serializedBytes()
         request.name = execution.name
         if let revision = execution.revision { (request.gitRef, request.gitObject) = (revision.ref, revision.object) }

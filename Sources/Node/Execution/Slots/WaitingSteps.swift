@@ -110,7 +110,7 @@ package final class WaitingSteps: Sendable {
     }
 
     /// Counts a step as load while `body` fetches its inputs.
-    func arriving<Value>(_ execution: StepRequest, _ body: () async throws -> Value) async rethrows -> Value {
+    func arriving<Value>(_ execution: StepRun, _ body: () async throws -> Value) async rethrows -> Value {
         guard case .exec = execution.operation.op else { return try await body() }
         return try await arriving(estimate: execution.estimate, body)
     }
@@ -131,7 +131,7 @@ package final class WaitingSteps: Sendable {
     ///
     /// - Throws: `Requeued` if the step was requeued before that call.
     func queueing<Value: Sendable>(
-        _ execution: StepRequest, prefetch: @escaping @Sendable (PeerID) async throws -> Void,
+        _ execution: StepRun, prefetch: @escaping @Sendable (PeerID) async throws -> Void,
         _ body: @escaping @Sendable (_ begin: @Sendable () throws -> Void) async throws -> Value
     ) async throws -> Value {
         guard let excludedNodes = execution.excludedNodes, case .exec = execution.operation.op else {

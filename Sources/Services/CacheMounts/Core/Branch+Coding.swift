@@ -49,7 +49,7 @@ extension BranchOffer {
         return writer.bytes
     }
 
-    package init(decoding bytes: [UInt8], from holder: PeerID) throws {
+    package init(decoding bytes: [UInt8], from holder: Holder) throws {
         var reader = ByteReader(bytes)
         guard try reader.read(UInt8.self) == Self.format else { throw CodecError.invalid(field: "format") }
         self.init(

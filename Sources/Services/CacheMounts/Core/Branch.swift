@@ -78,7 +78,7 @@ struct Branch: Sendable {
     }
 
     /// A step that has the directory.
-    struct Holder: Hashable, Sendable {
+    struct User: Hashable, Sendable {
         let step: Int
         let build: UInt64
         let writes: Bool
@@ -103,7 +103,7 @@ struct Branch: Sendable {
     var writer: UInt64
     var writeCount: UInt64 = 0
     var phase = Phase.ready
-    var holders: [Holder] = []
+    var holders: [User] = []
     /// The time at which it was last created, restored or released.
     var lastUsed: Duration
     /// The end of the first step whose writes the snapshot lacks.
@@ -136,7 +136,7 @@ package struct BranchOffer: Hashable, Sendable {
         case uncopyable(String)
     }
 
-    var holder: PeerID
+    var holder: Holder
     var branch: BranchID
     var history: MountHistory
     var state: State

@@ -46,7 +46,7 @@ struct BranchSearch: Sendable {
     }
 
     private struct Attempt: Hashable, Sendable {
-        let holder: PeerID
+        let holder: Holder
         let head: RecentValues.Entry?
         let isSnapshot: Bool
     }
@@ -85,7 +85,7 @@ enum BranchDecision: Hashable, Sendable {
     case save(BranchOffer)
     case fetch(BranchOffer)
     /// Wait for a change of this node's branches, at most that long; `holder` has the directory.
-    case wait(Duration, holder: PeerID, isForSnapshot: Bool)
+    case wait(Duration, holder: Holder, isForSnapshot: Bool)
 
     enum Preparation: Hashable, Sendable {
         case none
@@ -104,9 +104,9 @@ struct BranchReason: Hashable, Sendable {
 
     /// A better branch that the step could not get.
     enum Skipped: Hashable, Sendable {
-        case inUse(PeerID)
-        case uncopyable(PeerID, reason: String)
-        case transferFailed(PeerID)
+        case inUse(Holder)
+        case uncopyable(Holder, reason: String)
+        case transferFailed(Holder)
         /// An ancestor's branch may contain what the step must not read.
         case forbidden(CacheScope)
     }

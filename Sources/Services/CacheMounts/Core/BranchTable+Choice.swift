@@ -53,10 +53,10 @@ extension BranchTable {
         if isAvailable(best, to: request, at: now) {
             return take(best, for: request, skipping: dropped, &search, at: now)
         }
-        let holder = best.offer?.holder ?? selfID
+        let holder = best.offer?.holder ?? .node(selfID)
         switch action(whenBusy: best, or: fallback, request) {
         case .join: return take(best, for: request, skipping: nil, &search, at: now)
-        case .move: return .move(holder)
+        case .move(let node): return .move(node)
         case .wait(let limit):
             if case .directory(let branch) = best.place,
                 !branch.holders.contains(where: { $0.build == request.user.build })
@@ -109,7 +109,7 @@ extension BranchTable {
             .map { Option(place: .directory($0), history: $0.history) }
         var dropped: BranchReason.Skipped?
         let here = offers(of: keys, at: now).filter { $0.snapshot != nil || $0.branch.key != keys[0] }
-        let known = here + search.offers.filter { $0.holder != selfID }
+        let known = here + search.offers.filter { $0.holder.node != selfID }
         let uncopyable = known.filter { if case .uncopyable = $0.state { true } else { false } }
         for offer in known {
             guard let depth = keys.firstIndex(of: offer.branch.key), isCurrent(offer.history, depth, request) else {
@@ -119,7 +119,8 @@ extension BranchTable {
             if !source.allowsSecrets, !offer.history.mark.isReadable(withAccessTo: request.provenSources) {
                 dropped = dropped ?? .forbidden(source.mount.scope)
             } else if !search.mayTry(offer) {
-                let hasArrived = offer.holder != selfID && hasSnapshot(containing: offer.history, of: offer.branch.key)
+                let hasArrived =
+                    offer.holder.node != selfID && hasSnapshot(containing: offer.history, of: offer.branch.key)
                 if !hasArrived { dropped = .transferFailed(offer.holder) }
             } else if offer.snapshot == nil || !uncopyable.contains(where: { $0.history.contains(offer.history) }) {
                 options.append(Option(place: .offer(offer), history: offer.history, depth: depth))
@@ -159,7 +160,7 @@ extension BranchTable {
             switch option.place {
             case .directory(let branch): branch.holders.isEmpty ? 0 : 1
             case .offer(let offer) where offer.snapshot == nil: 5
-            case .offer(let offer): offer.holder == selfID ? 2 : offer.holder == .bucket ? 4 : 3
+            case .offer(let offer): offer.holder.node == selfID ? 2 : offer.holder == .bucket ? 4 : 3
             case .empty: 6
             }
         let common = [~UInt64(option.depth)]
@@ -217,7 +218,7 @@ extension BranchTable {
     private enum BusyAction {
         /// Use the busy directory, because no other state has the writes.
         case join
-        case move
+        case move(PeerID)
         /// Wait for at most that long; nil for as long as a step of the same build takes.
         case wait(Duration?)
     }
@@ -233,7 +234,7 @@ extension BranchTable {
                     ? .join : .wait(isHeld(best, by: request.user.build) ? nil : Self.waitMax.here)
             }
             // A step in an ancestor's directory would write to that scope.
-            if request.requirements.mayMove, best.depth == 0, best.offer?.holder != .bucket { return .move }
+            if request.requirements.mayMove, best.depth == 0, let node = best.offer?.holder.node { return .move(node) }
             return .wait(best.offer?.state == .busy ? Self.waitMax.elsewhere : .zero)
         }
         guard !request.isSingleBranch else { return .wait(best.offer == nil ? nil : Self.waitMax.elsewhere) }
@@ -251,14 +252,14 @@ extension BranchTable {
         _ option: Option, for request: BranchRequest, skipping skipped: BranchReason.Skipped?,
         _ search: inout BranchSearch, at now: Duration
     ) -> BranchDecision {
-        let holder = Branch.Holder(
+        let holder = Branch.User(
             step: request.step, build: request.user.build, writes: request.writes, isExclusive: request.isExclusive)
         var reason = BranchReason(basis: basis(of: option, request), skipped: skipped)
         if case .forbidden = skipped, reason.basis != .empty { reason.skipped = nil }
         switch option.place {
         case .directory(let branch):
             guard isReady(branch, for: request, at: now) else {
-                return .wait(Self.waitMax.here, holder: selfID, isForSnapshot: true)
+                return .wait(Self.waitMax.here, holder: .node(selfID), isForSnapshot: true)
             }
             update(branch.id) { $0.holders.append(holder) }
             return .granted(branch.id, .none, reason)
@@ -269,7 +270,7 @@ extension BranchTable {
         case .offer(let offer):
             search.attempted(offer)
             guard var snapshot = offer.snapshot else { return .save(offer) }
-            guard offer.holder == selfID else { return .fetch(offer) }
+            guard offer.holder.node == selfID else { return .fetch(offer) }
             if option.depth > 0 { snapshot.history.generation = request.sources[0].generation.stamp }
             return .granted(restore(snapshot, for: holder, request, at: now), .restore(snapshot.layer), reason)
         }
@@ -288,7 +289,7 @@ extension BranchTable {
 
     /// Gives a snapshot to a directory that has nothing to lose, because changing that is faster than a new copy.
     private mutating func restore(
-        _ snapshot: MountSnapshot, for holder: Branch.Holder, _ request: BranchRequest, at now: Duration
+        _ snapshot: MountSnapshot, for holder: Branch.User, _ request: BranchRequest, at now: Duration
     ) -> BranchID {
         let record = BranchRecord(mount: request.mount, directory: snapshot.history, snapshot: snapshot)
         let free = branches.filter { $0.id.key == request.mount.key && $0.record.hasDirectory && $0.isUnused }

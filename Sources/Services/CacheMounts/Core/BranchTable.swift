@@ -97,7 +97,7 @@ struct BranchTable: Sendable {
     }
 
     private func offer(_ history: MountHistory, _ state: BranchOffer.State, of branch: Branch) -> BranchOffer {
-        BranchOffer(holder: selfID, branch: branch.id, history: history, state: state)
+        BranchOffer(holder: .node(selfID), branch: branch.id, history: history, state: state)
     }
 
     // MARK: Events

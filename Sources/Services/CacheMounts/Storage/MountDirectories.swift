@@ -221,7 +221,7 @@ package final class MountDirectories: MountStorage {
         }
     }
 
-    package func fetch(_ layer: LayerDescriptor, from holder: PeerID, isUrgent: Bool, pins: LayerPins) async throws {
+    package func fetch(_ layer: LayerDescriptor, from holder: Holder, isUrgent: Bool, pins: LayerPins) async throws {
         guard layer.bytes <= limit else {
             throw UncopyableMount("it has \(layer.bytes) bytes, and this node's limit is \(limit)")
         }

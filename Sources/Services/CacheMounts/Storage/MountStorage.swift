@@ -32,7 +32,7 @@ package protocol MountStorage: Sendable {
     /// - Throws: `UncopyableMount`, `CancellationError`, or the error of the disk.
     func snapshot(_ id: BranchID, pins: LayerPins) async throws -> LayerDescriptor
     /// Fetches a snapshot's layer and pins it in `pins`; one that nobody waits for takes only unused space and bandwidth.
-    func fetch(_ layer: LayerDescriptor, from holder: PeerID, isUrgent: Bool, pins: LayerPins) async throws
+    func fetch(_ layer: LayerDescriptor, from holder: Holder, isUrgent: Bool, pins: LayerPins) async throws
 
     /// Returns the source files of a writing step that differ from those of the command's last run there, but are not newer.
     func stepBegan(in id: BranchID, sources: StepSources) -> [String]

@@ -39,9 +39,8 @@ package protocol PeerDialer: AnyObject, Sendable {
     func zone(of peer: PeerID) -> String?
 }
 
-extension PeerID {
-    /// The cache bucket as a holder of results; it is no member, and so is never live.
-    package static let bucket = PeerID(rawValue: .max - 1)
+extension PeerDialer {
+    package func name(of holder: Holder) -> String { holder.name { name(of: $0) } }
 }
 
 /// A `PeerDialer` with the membership state that the scheduler needs.

@@ -87,7 +87,7 @@ package enum PeerMessage {
         .with {
             $0.canonicalKey = Data(record.canonicalKey.digest.bytes)
             $0.outputs = record.result.outputs.map(chain)
-            $0.holders = record.result.holders.map(\.rawValue)
+            $0.holders = record.result.holders.map(id)
             $0.lineage = Data(record.result.lineage.encoded)
             $0.reads = Data(record.reads.encoded)
             $0.scope = record.scope.path
@@ -126,10 +126,17 @@ package enum PeerMessage {
         }
     }
 
-    private static func holders(_ ids: [UInt64]) throws(PeerCallError) -> [PeerID] {
+    private static func holders(_ ids: [UInt64]) throws(PeerCallError) -> [Holder] {
         guard ids.count <= holdersMax else { throw .malformed("\(ids.count) holders") }
-        return ids.map(PeerID.init(rawValue:))
+        return ids.map(holder)
     }
+
+    /// Stands for the bucket among the IDs of nodes, as in version 0.2.0.
+    private static let bucketID = UInt64.max - 1
+
+    private static func id(of holder: Holder) -> UInt64 { holder.node?.rawValue ?? bucketID }
+
+    private static func holder(_ id: UInt64) -> Holder { id == bucketID ? .bucket : .node(PeerID(rawValue: id)) }
 
     /// Encodes the bearer challenge of a registry.
     package static func tokenRequest(_ request: RegistryTokenRequest) -> Peerbuild_Peer_V1_RegistryTokenRequest {
@@ -222,13 +229,13 @@ package enum PeerMessage {
     }
 
     private static func served(_ moved: TransferredBytes) -> [UInt64: Int64] {
-        Dictionary(moved.served.map { ($0.rawValue, $1) }) { $0 &+ $1 }
+        Dictionary(moved.served.map { (id(of: $0), $1) }) { $0 &+ $1 }
     }
 
     /// Ignores an oversized list instead of failing, because it is only informational.
-    private static func served(_ bytes: [UInt64: Int64]) -> [PeerID: Int64] {
+    private static func served(_ bytes: [UInt64: Int64]) -> [Holder: Int64] {
         guard bytes.count <= holdersMax else { return [:] }
-        return Dictionary(bytes.map { (PeerID(rawValue: $0), max(0, $1)) }) { $0 &+ $1 }
+        return Dictionary(bytes.map { (holder($0), max(0, $1)) }) { $0 &+ $1 }
     }
 
     /// Encodes a failure with its exit code and cause.
@@ -277,7 +284,7 @@ package enum PeerMessage {
     package static func input(_ input: Assignment.Input) -> Peerbuild_Peer_V1_Input {
         .with {
             $0.chain = chain(input.chain)
-            $0.holders = input.holders.map(\.rawValue)
+            $0.holders = input.holders.map(id)
         }
     }
 

@@ -402,7 +402,7 @@ package struct BlobFetcher: Sendable {
                 case .data(let bytes):
                     try download.write([UInt8](bytes))
                     counters.add(pulled: Int64(bytes.count), from: call.peer)
-                    TransferStats.current?.add(pulled: Int64(bytes.count), from: call.peer)
+                    TransferStats.current?.add(pulled: Int64(bytes.count), from: .node(call.peer))
                     call.registry?.progress(download.status)
                 case .waiting: if let deadline = call.queueDeadline, deadline <= .now { throw ShareError.queued }
                 case .end: return true

@@ -83,7 +83,7 @@ package struct BucketRecords: BucketSource {
         let version = found.bucketVersion
         // A record does not name the private sources of its graph, so only its executor knows that there were none.
         let access =
-            bucket[markOf: version].map { BucketItem.Access(record.scope, mark: $0.union(record.lineage.accessMark)) }
+            record.sourceMark.map { BucketItem.Access(record.scope, mark: $0.union(record.lineage.accessMark)) }
             ?? bucket.items(.init(.record, record.key.digest)).filter { $0.version == version }.map(\.access).min {
                 $0.level.rawValue < $1.level.rawValue
             }

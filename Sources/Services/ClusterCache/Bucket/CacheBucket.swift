@@ -20,8 +20,6 @@ package protocol CacheBucket: AnyObject, Sendable {
     func contains(_ content: BucketItem.Key) -> Bool
     /// Records the use of an item with the next upload, or adds an export, which gets the readers of its layer.
     func use(_ item: BucketItem)
-    /// The access marks of the results that this node has made recently, by the versions of their items.
-    subscript(markOf version: Digest) -> AccessMark? { get set }
 
     /// Reads the index again, because another node seems to know more; it waits for a few seconds at most.
     func catchUp() async

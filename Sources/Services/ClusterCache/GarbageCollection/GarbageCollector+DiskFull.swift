@@ -26,14 +26,24 @@ extension GarbageCollector {
             do { return try await work() } catch {
                 attempts += 1
                 guard attempts < Self.attemptsMax, await isOutOfSpace(error) else { throw error }
-                let isLast = attempts + 1 == Self.attemptsMax
-                let isForStep = error is OperationError
-                let hasMore = try await WaitNotice.during(
-                    "the node's disk is full; running garbage collection before retrying", progress
-                ) { _ in await reclaimAfterDiskFull(isLast: isLast, isForStep: isForStep) }
-                guard hasMore || hasSpaceAgain(after: error), !Task.isCancelled else { throw error }
+                guard try await makeRoom(after: error, isLast: attempts + 1 == Self.attemptsMax, progress) else {
+                    throw error
+                }
             }
         }
+    }
+
+    /// Frees space after work has failed on a full disk; returns whether another attempt may succeed.
+    ///
+    /// Before the last attempt, it frees as much as it may.
+    package nonisolated func makeRoom(
+        after error: any Error, isLast: Bool, _ progress: @escaping OperationContext.Progress
+    ) async throws -> Bool {
+        let isForStep = error is OperationError
+        let hasMore = try await WaitNotice.during(
+            "the node's disk is full; running garbage collection before retrying", progress
+        ) { _ in await reclaimAfterDiskFull(isLast: isLast, isForStep: isForStep) }
+        return (hasMore || hasSpaceAgain(after: error)) && !Task.isCancelled
     }
 
     /// Whether a step saw a full disk that has space again, as when the step that filled it has ended.

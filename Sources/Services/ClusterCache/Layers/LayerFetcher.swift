@@ -89,7 +89,7 @@ package struct LayerFetcher: Sendable {
     }
 
     /// Fetches a layer without pinning it; use `hold` for layers that are read afterwards.
-    func fetch(_ layer: LayerDescriptor, from holders: [PeerID]) async throws {
+    func fetch(_ layer: LayerDescriptor, from holders: [Holder]) async throws {
         // It counts only once it is stored, because concurrent steps share one pull.
         try DiskWrite.requireRoom(for: layer.bytes)
         if evicts { await disk.reclaimSpace(for: layer.bytes) }
@@ -100,7 +100,7 @@ package struct LayerFetcher: Sendable {
         }
     }
 
-    private func pull(_ layer: LayerDescriptor, from holders: [PeerID]) async throws {
+    private func pull(_ layer: LayerDescriptor, from holders: [Holder]) async throws {
         let received = Mutex<[PeerID: Int64]>([:])
         let start = ContinuousClock.now
         try await pulling(layer.id, from: holders) { sources, observer in
@@ -117,7 +117,7 @@ package struct LayerFetcher: Sendable {
     }
 
     /// Fetches the manifest of a layer that is not stored here.
-    package func manifest(of layer: LayerDescriptor, from holders: [PeerID]) async throws -> LayerManifest {
+    package func manifest(of layer: LayerDescriptor, from holders: [Holder]) async throws -> LayerManifest {
         try await preferringPeers(layer.id, among: holders) {
             try await pulling(layer.id, from: holders) {
                 try await puller.manifest(of: layer.id, from: $0, observer: $1)
@@ -128,7 +128,7 @@ package struct LayerFetcher: Sendable {
     }
 
     /// Fetches part of a layer, and stores it under the part's own digest.
-    package func pull(_ part: PartialLayer, from holders: [PeerID]) async throws {
+    package func pull(_ part: PartialLayer, from holders: [Holder]) async throws {
         try DiskWrite.requireRoom(for: part.manifest.dataBytes)
         if evicts { await disk.reclaimSpace(for: part.manifest.dataBytes) }
         try await preferringPeers(part.whole, among: holders) {
@@ -140,7 +140,7 @@ package struct LayerFetcher: Sendable {
 
     /// Gets something of a layer from peers, or from the bucket if they fail or it is the only known holder.
     private func preferringPeers<Value>(
-        _ layer: Digest, among holders: [PeerID], _ pull: () async throws -> Value,
+        _ layer: Digest, among holders: [Holder], _ pull: () async throws -> Value,
         otherwise download: (any CacheBucket) async throws -> Value
     ) async throws -> Value {
         guard let bucket else { return try await pull() }
@@ -152,14 +152,16 @@ package struct LayerFetcher: Sendable {
     }
 
     /// Whether the bucket is among a result's holders, and no live peer is.
-    package func isOnlyInBucket(_ holders: [PeerID]) -> Bool {
-        holders.contains(.bucket) && !holders.contains { dialer.livePeer($0) != nil }
+    package func isOnlyInBucket(_ holders: [Holder]) -> Bool {
+        holders.contains(.bucket) && !holders.nodes.contains { dialer.livePeer($0) != nil }
     }
 
     private func download(_ layer: Digest, part: LayerManifest?, from bucket: any CacheBucket) async throws {
         let id = part?.id ?? layer
         try await bucket.fetch(layer, part: part, observer: observer(of: layer)) { peer in
-            try await pulling(id, from: [peer]) { try await puller.pull(id, from: $0.filter(\.isKnown), observer: $1) }
+            try await pulling(id, from: [.node(peer)]) {
+                try await puller.pull(id, from: $0.filter(\.isKnown), observer: $1)
+            }
         }
     }
 
@@ -182,7 +184,7 @@ package struct LayerFetcher: Sendable {
 
     /// Runs a pull, then reports corrupt data to the holders that sent it, so that they revoke the results built on it.
     private func pulling<T>(
-        _ layer: Digest, from holders: [PeerID], _ pull: ([LayerHolder], PullObserver) async throws -> T
+        _ layer: Digest, from holders: [Holder], _ pull: ([LayerHolder], PullObserver) async throws -> T
     ) async throws -> T {
         let corrupt = Mutex<Set<PeerID>>([])
         var observer = observer(of: layer)
@@ -203,8 +205,8 @@ package struct LayerFetcher: Sendable {
         }
     }
 
-    private func sources(of layer: Digest, _ holders: [PeerID]) -> [LayerHolder] {
-        let known = holders.filter { $0 != dialer.selfID && dialer.isLive($0) }
+    private func sources(of layer: Digest, _ holders: [Holder]) -> [LayerHolder] {
+        let known = holders.nodes.filter { $0 != dialer.selfID && dialer.isLive($0) }
         let unknown = dialer.nearestFirst(dialer.livePeers.map(\.id).filter { !known.contains($0) })
         var others = Array(unknown.prefix(Self.unknownHoldersMax))
         // A pull draws on all known holders at once, so those in other zones are held back as a fallback.
@@ -234,10 +236,11 @@ package struct LayerFetcher: Sendable {
         let (tally, isPrefetch) = (TransferStats.current, priority == .prefetch)
         var observer = PullObserver()
         observer.received = { peer, content, _ in
-            tally?.add(pulled: content, from: PeerID(rawValue: peer))
+            tally?.add(pulled: content, from: .node(PeerID(rawValue: peer)))
             counters.add(pulled: content, from: PeerID(rawValue: peer))
-            if isPrefetch, peer != PeerID.bucket.rawValue { counters.add(\.layerBytesPrefetched, UInt64(content)) }
+            if isPrefetch { counters.add(\.layerBytesPrefetched, UInt64(content)) }
         }
+        observer.downloaded = { tally?.add(pulled: $0, from: .bucket) }
         observer.deduplicated = { bytes in
             tally?.add(\.deduplicated, bytes)
             counters.add(\.layerBytesDeduplicated, UInt64(bytes))
@@ -308,7 +311,7 @@ extension LayerFetcher {
         return chain
     }
 
-    private func hold(_ layer: LayerDescriptor, from holders: [PeerID], in held: LayerPins) async throws {
+    private func hold(_ layer: LayerDescriptor, from holders: [Holder], in held: LayerPins) async throws {
         var attempts = 0
         while !held.hold([layer.id]) {
             guard attempts < Self.holdAttemptsMax else {
@@ -320,7 +323,7 @@ extension LayerFetcher {
     }
 
     /// Fetches all layers of a chain and pins them.
-    package func hold(_ chain: LayerChain, from holders: [PeerID], in held: LayerPins) async throws {
+    package func hold(_ chain: LayerChain, from holders: [Holder], in held: LayerPins) async throws {
         _ = try await hold(SnapshotSelection(tree: .init(chain: chain, holders: holders), selections: nil), in: held)
     }
 
@@ -369,7 +372,7 @@ extension LayerFetcher {
     private func renewLeases(on tree: Assignment.Input) async {
         while (try? await Task.sleep(for: leases.interval)) != nil {
             await leases.renew(
-                tree.chain.layers.map(\.id).filter { !snapshots.contains($0) }, at: tree.holders,
+                tree.chain.layers.map(\.id).filter { !snapshots.contains($0) }, at: tree.holders.nodes,
                 owner: BuildTraceContext.current?.build ?? "")
         }
     }

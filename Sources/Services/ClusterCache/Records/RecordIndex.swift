@@ -72,7 +72,7 @@ package final class RecordIndex: RecordProvider {
         let layers = record.outputs.layers
         guard layers.allSatisfy({ snapshots.contains($0.id) }) else { return nil }
         guard leases.withLock({ leases in !layers.contains { leases.isEvicting($0.id) } }) else { return nil }
-        let found = FoundRecord(record, holders: [dialer.selfID])
+        let found = FoundRecord(record, holders: [.node(dialer.selfID)])
         return record.isBuildSpecific || isValid(found, in: record.scope) ? found : nil
     }
 
@@ -90,7 +90,7 @@ package final class RecordIndex: RecordProvider {
     package func revoke(_ keys: [CacheKey]) async {
         guard !keys.isEmpty else { return }
         let generation = invalidations.nextGeneration()
-        await invalidations.publish(keys.map { Invalidation(key: $0, generation: generation, holder: nil) })
+        await invalidations.publish(keys.map { Invalidation(key: $0, generation: generation, reason: .revoked) })
     }
 
     /// Returns the size of the layers of this node's own record, for a peer that may fetch them.
@@ -193,7 +193,10 @@ package final class RecordIndex: RecordProvider {
         for search in searches {
             // A refreshed result is produced without a claim, so no arbiter knows it while its holder's digest
             // propagates.
-            let refresher = [invalidations.table[search.key]?.holder].compactMap(\.self).filter(live.contains)
+            var refresher: [PeerID] = []
+            if case .replaced(let node) = invalidations.table[search.key]?.reason, live.contains(node) {
+                refresher = [node]
+            }
             let queried = refresher + peers.prefix(Self.queriedWithoutHintMax)
             if !queried.isEmpty { queries.append((search, queried, refresher.first)) }
         }
@@ -252,10 +255,10 @@ package final class RecordIndex: RecordProvider {
         }
         let hinted = dialer.nearestFirst(await digests.holders(of: key).filter(dialer.isLive))
         if var record = await wanted.accepted(wanted.lookahead?.records.take(key)),
-            record.result.holders.allSatisfy(dialer.isLive)
+            record.result.holders.nodes.allSatisfy(dialer.isLive)
         {
             // Like the holders that answer a query, these can each serve a share of a pull, or refuse it.
-            let others = hinted.filter { !record.result.holders.contains($0) }
+            let others = hinted.map(Holder.node).filter { !record.result.holders.contains($0) }
             record.result.holders += others.prefix(RecordSearch.queriedMax - 1)
             meters.update { $0.peerCacheHits += 1 }
             return record
@@ -313,7 +316,7 @@ package final class RecordIndex: RecordProvider {
             let steps = await search.lookahead?.steps() ?? KeyLookahead()
             var found = try await PeerClient(dialer: dialer)
                 .have(search.key, followedBy: steps, in: search.scope, at: peer)
-            for key in Array(found.keys) { found[key]?.result.holders = [peer] }
+            for key in Array(found.keys) { found[key]?.result.holders = [.node(peer)] }
             if let record = found.removeValue(forKey: search.key) {
                 for (key, next) in found { search.lookahead?.records.add(next, for: key) }
                 return record
@@ -338,7 +341,10 @@ package final class RecordIndex: RecordProvider {
         var stored = CacheRecord(
             key: key, canonicalKey: record.canonicalKey, outputs: record.result.outputs, created: now, lastUsed: now,
             cost: cost, description: name)
-        (stored.lineage, stored.reads, stored.scope) = (record.result.lineage, record.reads, record.scope)
+        stored.lineage = record.result.lineage
+        stored.reads = record.reads
+        stored.scope = record.scope
+        if bucket != nil { stored.sourceMark = record.sourceMark }
         // The write blocks on the disk, and Swift's cooperative pool has only one thread per CPU.
         try await BlockingThread.runPooled { [store, stored] in try store.store(stored, aliases: aliases) }
         await digests.add(([key] + aliases).map { MapEntry(key: $0, cost: cost, lastUsed: now) })
@@ -371,7 +377,7 @@ package final class RecordIndex: RecordProvider {
 }
 
 extension FoundRecord {
-    package init(_ record: CacheRecord, holders: [PeerID]) {
+    package init(_ record: CacheRecord, holders: [Holder]) {
         self.init(
             canonicalKey: record.canonicalKey,
             result: VertexResult(outputs: record.outputs, holders: holders, lineage: record.lineage),

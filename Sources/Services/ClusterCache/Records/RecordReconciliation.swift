@@ -133,7 +133,7 @@ package actor RecordReconciliation: NodeComponent {
         let held = LayerPins(fetcher.snapshots)
         defer { held.release() }
         for case let chain? in theirs.result.outputs {
-            try await fetcher.hold(chain, from: [peer], in: held)
+            try await fetcher.hold(chain, from: [.node(peer)], in: held)
         }
         let aliases = try store.aliasesWithReads(of: key)
         try await records.add(theirs, key: key, aliases: [], cost: own.cost, name: own.description)

@@ -107,7 +107,7 @@ package struct ReplicaReceiver: NodeComponent {
             throw VertexFailure("it is out of disk space")
         }
         for chain in chains {
-            try await fetcher.hold(chain, from: [source], in: held)
+            try await fetcher.hold(chain, from: [.node(source)], in: held)
         }
         // The blobs are optional, because an export can fetch a missing one elsewhere.
         for blob in missing.compactMap(\.blob) where await disk.reclaimSpace(forReplicaOf: blob.size) {

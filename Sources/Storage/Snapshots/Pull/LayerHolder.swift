@@ -21,6 +21,8 @@ package struct LayerHolder: Sendable {
 package struct PullObserver: Sendable {
     /// Reports content bytes received from a holder, and their size on the wire.
     package var received: @Sendable (_ holder: UInt64, _ content: Int64, _ wire: Int64) -> Void = { _, _, _ in }
+    /// Reports content bytes that were downloaded from the cache bucket.
+    package var downloaded: @Sendable (Int64) -> Void = { _ in }
     /// Reports bytes that were copied from other local layers.
     package var deduplicated: @Sendable (Int64) -> Void = { _ in }
     /// Reports bytes that an earlier, interrupted pull had received.
