@@ -191,11 +191,25 @@ struct ClusterMountTests {
                 return try await group.reduce(into: [String]()) { $0.append($1) }
             }
             #expect(counts.sorted().joined() == "1\n2\n3\n4\n5\n6\n")
-            // The last write survives the loss of its node's branches at once.
-            try await Self.run("echo >> n", at: 0, cluster)
+        }
+    }
+
+    @Test(arguments: [false, true])
+    func `a step finds the replica of a branch that its writer has evicted`(isSingleBranch: Bool) async throws {
+        try await Self.with(3, change: { $0.mounts.singleBranch = isSingleBranch ? ["/c"] : [] }) { cluster in
+            @Sendable func writeAndReplicate() async throws {
+                try await Self.run("echo >> n", at: 0, cluster)
+                // A step with a single-branch mount ends only when there is a replica.
+                if !isSingleBranch { await MountReplicator(cluster.nodes[0].mounts).runPass() }
+            }
+            try await writeAndReplicate()
+            // The node with the replica never writes, so it is not among the last two writers.
+            let other = cluster.nodes[1].mounts.table.branches.isEmpty ? 1 : 2
+            try await Self.run("echo >> n", at: other, cluster)
+            try await writeAndReplicate()
             try await cluster.nodes[0].cache.removeUsage(Self.mounts(of: cluster.nodes[0])) { _ in }
-            let count = try await Self.run("wc -l < n", at: 1, cluster)
-            #expect(count == "7\n")
+            let count = try await Self.run("wc -l < n", at: other, cluster)
+            #expect(count == "3\n")
         }
     }
 

@@ -114,8 +114,12 @@ struct BranchFinder: Sendable {
             entries.flatMap { $0.likelyNodes(for: project).prefix(1) + $0.newestFirst.prefix(1).map(\.key.node) })
         var answers = await ask(likely.filter { dialer.isLive($0) && !unreachable.contains($0) }, needing: first)
         unreachable = likely.filter { node in first.contains(node) && !answers.contains { $0.node == node } }
+        let known = answers.flatMap(\.offers) + mounts.offers(of: sources.map(\.key))
+        let isEvicted = entries.compactMap(\.newestFirst.first?.key).contains { writer in
+            !known.contains { $0.holder.node == writer.node && $0.branch.key == writer.mount }
+        }
         // Another node may have a replica.
-        if depth == .all || !unreachable.isEmpty {
+        if depth == .all || !unreachable.isEmpty || isEvicted {
             let live = entries.flatMap { $0.newestFirst.map(\.key.node).filter(dialer.isLive).prefix(Self.holdersMax) }
             answers += await ask(Set(live).subtracting(likely + [dialer.selfID]).sorted(), needing: [])
         }

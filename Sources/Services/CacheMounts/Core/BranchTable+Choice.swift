@@ -42,6 +42,8 @@ extension BranchTable {
         removeBranches(before: request.sources[0], at: now)
         let (all, dropped) = options(for: request, search, at: now)
         let ranked = ranked(all.filter { request.requirements.required.allSatisfy($0.history.contains) }, for: request)
+        // The newest state may be a replica, on a node that has not written.
+        if request.isSingleBranch, search.depth < .all { return .search(.all) }
         guard search.depth > .local || ranked.first.map({ continuesBuild($0, request) }) == true else {
             return .search(.likely)
         }
@@ -177,7 +179,7 @@ extension BranchTable {
 
     /// Whether no other node can have anything better, unless another build has used the mount at the same time.
     private func continuesBuild(_ option: Option, _ request: BranchRequest) -> Bool {
-        guard case .directory = option.place, !request.isSingleBranch else { return false }
+        guard case .directory = option.place else { return false }
         return (isHeld(option, by: request.user.build) || option.history.builds[request.user.build] > 0)
             && request.requirements.preferred.allSatisfy(option.history.contains)
     }
@@ -228,7 +230,8 @@ extension BranchTable {
         let loses = request.requirements.preferred.contains {
             best.history.contains($0) && fallback?.history.contains($0) != true
         }
-        guard let fallback, !loses else {
+        let isUncopyable = request.isSingleBranch && best.offer.map { $0.state != .busy } == true
+        guard let fallback, !loses, !isUncopyable else {
             if case .directory(let branch) = best.place {
                 return canShare(branch, request)
                     ? .join : .wait(isHeld(best, by: request.user.build) ? nil : Self.waitMax.here)
