@@ -40,6 +40,14 @@ import Testing
         }
     }
 
+    /// The step waits for another writer of its private mount, and a peer has prefetched its input.
+    @Test func `a step still needs the writes of an input that was lost while it waited`() throws {
+        let script =
+            "build:0/shop/pr build:1 build:2/shop/pr build:3/blog build:4/blog no-cache:4/blog@45 rebuild:4/blog rebuild:4 "
+            + "slow:2@25 kill:3@21 reset:2@53"
+        #expect(try outcome(script, .private, seed: 228_481_903).violations == [])
+    }
+
     @Test(arguments: [
         (BuildRun.Defect.mergesBranches, "exact:"), (.noRequiredWrites, "contained:"), (.noMountSearch, "latest:"),
         (.noLocks, "locked:"), (.noSnapshots, "twice:"),

@@ -25,7 +25,7 @@ package struct BuildRun: Sendable {
 
     /// Gives each step of the workload a cache mount, which all builds share; see `MountChecker`.
     package struct CacheMounts: Sendable {
-        package enum Sharing: Sendable, CaseIterable { case shared, locked, `private` }
+        package enum Sharing: String, Sendable, CaseIterable { case shared, locked, `private` }
 
         var sharing: Sharing
         var hasBucket: Bool

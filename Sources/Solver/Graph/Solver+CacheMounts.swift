@@ -101,11 +101,13 @@ extension Solver {
 
     /// Returns the known runs of those vertices that write to one of the mounts, the newest first.
     ///
-    /// A writer that a cache hit has skipped has no result, but the hit names its run.
+    /// A writer that a cache hit has skipped has no result, but the hit names its run. A result that was lost with its
+    /// node still counts: a step that was assigned before may find its layers on another node.
     private func runs(
         writing ids: Set<String>, among vertices: [LiveVertex]
     ) -> [(run: Lineage.Run, isUnnamed: Bool)] {
-        let lineages = vertices.flatMap { [$0.anyResult?.lineage ?? Lineage(), $0.reads] }.filter { !$0.runs.isEmpty }
+        let lineages = vertices.flatMap { [($0.anyResult ?? $0.inferredResult)?.lineage ?? Lineage(), $0.reads] }
+            .filter { !$0.runs.isEmpty }
         return vertices.compactMap { vertex -> (run: Lineage.Run, isUnnamed: Bool)? in
             let written = vertex.vertex.operation.writtenCacheMounts.map(\.id).filter(ids.contains)
             guard let key = vertex.key, !written.isEmpty,

@@ -8,6 +8,8 @@ extension BuildScript: ExpressibleByArgument {
     package init?(argument: String) { self.init(argument) }
 }
 
+extension BuildRun.CacheMounts.Sharing: ExpressibleByArgument {}
+
 /// `simulate builds`: runs whole builds on a cluster, checks their invariants and compares their time with the lower
 /// bound.
 struct BuildsCommand: ParsableCommand {
@@ -36,6 +38,8 @@ struct BuildsCommand: ParsableCommand {
     var links: [Int] = []
     @Option(parsing: .upToNextOption, help: "Speeds of the nodes' CPUs in percent, repeated for further nodes")
     var speeds: [Int] = []
+    @Option(help: "Give all steps one cache mount with this sharing") var cacheMount: BuildRun.CacheMounts.Sharing?
+    @Flag(help: "Keep the snapshots of --cache-mount in a bucket too") var bucket = false
     @Option(help: "Fail if the total time exceeds this multiple of the lower bound")
     var ratioAtMost: Double?
 
@@ -74,6 +78,7 @@ struct BuildsCommand: ParsableCommand {
         run.hasHistory = history
         run.linkMegabits = links
         run.speedPercents = speeds
+        run.cacheMounts = cacheMount.map { BuildRun.CacheMounts($0, hasBucket: bucket) }
         return run
     }
 
@@ -101,7 +106,8 @@ struct BuildsCommand: ParsableCommand {
         let smallest = run.shrink(whole, keeping: outcome.violations[0], runsMax: runs)
         print(
             "  replay: scripts/simulate builds --nodes \(nodes) --slots \(slots) --seeds \(seed) --script '\(smallest)'"
-                + (history ? "" : " --no-history")
+                + (history ? "" : " --no-history") + (cacheMount.map { " --cache-mount \($0)" } ?? "")
+                + (bucket ? " --bucket" : "")
         )
     }
 }
