@@ -48,6 +48,13 @@ import Testing
         #expect(try outcome(script, .private, seed: 228_481_903).violations == [])
     }
 
+    /// The first build keeps its branch from before the reset, and the last one shares a step with it.
+    @Test func `a writer runs again on a branch that the build which missed its writes can use`() throws {
+        let script =
+            "build:1/shop build:2 build:3/blog no-cache:0/shop@40 rebuild:0/shop drain:1@36 kill:2@70 drain:3@41"
+        #expect(try outcome(script, .shared, seed: 34).violations == [])
+    }
+
     @Test(arguments: [
         (BuildRun.Defect.mergesBranches, "exact:"), (.noRequiredWrites, "contained:"), (.noMountSearch, "latest:"),
         (.noLocks, "locked:"), (.noSnapshots, "twice:"),

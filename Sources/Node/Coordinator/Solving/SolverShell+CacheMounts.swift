@@ -31,6 +31,14 @@ extension SolverShell {
         broadcaster(of: id).status(.done("the cache mounts lack the files of \(steps) again first"))
     }
 
+    /// Returns the build for which a vertex runs: the one that has last missed its writes, or else the first.
+    ///
+    /// An earlier build may still be using a branch from before `--no-cache`, which a later build never gets.
+    func client(running assignment: Assignment) -> Client? {
+        let sharers = owners(of: assignment.vertex).map(\.1)
+        return sharers.max { $0.lostWriters[assignment.key]?.id ?? 0 < $1.lostWriters[assignment.key]?.id ?? 0 }
+    }
+
     /// Whether a result derives from a run that one of the vertex's builds replaces.
     func hasLostWriters(_ lineage: Lineage, for id: VertexID) -> Bool {
         solver.builds(of: id).contains { build in
