@@ -151,7 +151,7 @@ class Bench:
         run("chmod", "711", self.work, root.parent)
         return ["setpriv", "--reuid", user.pw_uid, "--regid", user.pw_gid, "--clear-groups", "--reset-env"]
 
-    def start_side(self, stack, side, folder, disk_bytes, count, running=()):
+    def start_side(self, stack, side, folder, disk_bytes, count, running=(), suffix=""):
         """Starts daemons beside those that are running, and returns all `count` of them."""
         key, daemons = folder / f"{side}.key", list(running)
         peerbuild = self.options.older if side == OLDER else self.options.peerbuild
@@ -161,7 +161,7 @@ class Bench:
             key.write_bytes(output(peerbuild, "keygen"))
         for number in range(len(running), count):
             seed = ["--join", daemons[0].bind] if daemons else []
-            port, name = next(self.ports), f"{side}-{number}"
+            port, name = next(self.ports), f"{side}-{number}{suffix}"
             address, bind, root = f"tcp://127.0.0.1:{port}", f"127.0.0.1:{port + len(API_PORTS)}", folder / name
             if side == THEIRS:
                 command = [self.options.buildkitd, "--oci-worker-binary", runtime, "--containerd-worker=false"]
