@@ -158,6 +158,22 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         #expect(restored.manifest.entries == scan.manifest.entries)
     }
 
+    @Test func `a snapshot keeps its unchanged files after the previous one is removed`() throws {
+        let store = try TestStore()
+        let (source, target, staging) = (store.root + "/source", store.root + "/target", store.root + "/staging")
+        shell("mkdir \(source) \(target) \(staging); cd \(source); echo same > same; echo old > changed")
+        let first = try DirectoryScan(of: source, known: FileDigests()) { false }
+        let previous = try store.snapshots.store(first, SourceHistory()) { false }.id
+        shell("cd \(source); echo new > changed; cp same copy")
+        let second = try DirectoryScan(of: source, known: first.digests) { false }
+        let layer = try store.snapshots.store(second, SourceHistory(), after: previous) { false }.id
+        try store.snapshots.remove(previous)
+        try store.snapshots.collectFiles()
+        _ = try store.snapshots.restore(target, from: layer, known: FileDigests(), staging: staging) { false }
+        let restored = try DirectoryScan(of: target, known: FileDigests()) { false }
+        #expect(restored.manifest.entries == second.manifest.entries)
+    }
+
     @Test func `the snapshot of a cache mount is not the layer of a build`() throws {
         let store = try TestStore()
         let mount = store.root + "/mount"

@@ -210,7 +210,7 @@ package final class MountDirectories: MountStorage {
             await disk.reclaimSpace(for: bytes)
             try requireSpace(for: bytes)
             let layer = try await BlockingThread.runCancellable { [snapshots] isStopped in
-                try snapshots.store(scan, sources ?? SourceHistory(), isStopped: isStopped)
+                try snapshots.store(scan, sources ?? SourceHistory(), after: old, isStopped: isStopped)
             }
             guard pins.hold([layer.id]) else { throw SnapshotError.unknownLayer(layer.id) }
             return layer

@@ -11,16 +11,21 @@ package import Transfer
 extension SnapshotStore {
     /// Stores a scanned directory and the sources of its steps as a layer; a large one becomes durable shortly afterwards.
     ///
+    /// `previous` is a pinned layer, whose files need no search in the store.
+    ///
     /// - Throws: `SnapshotError`, also if `isStopped` becomes true.
     package func store(
-        _ scan: DirectoryScan, _ sources: SourceHistory, isStopped: @escaping @Sendable () -> Bool
+        _ scan: DirectoryScan, _ sources: SourceHistory, after previous: Digest? = nil,
+        isStopped: @escaping @Sendable () -> Bool
     ) throws -> LayerDescriptor {
         // The mount's directory has been charged for these files.
         let staged = try DiskWrite.$account.withValue(nil) { try StagedLayer(in: self) }
         defer { staged.remove() }
         let index = LayerEntry(path: LayerManifest.mountIndexName, mode: 0o600, kind: try staged.add(sources.encoded))
         let whole = try layerManifest(scan.manifest.entries + [index])
-        try staged.copyMissing(of: whole, from: scan.files, isStopped: isStopped)
+        let stored = Set(previous.flatMap { try? manifest(of: $0) }?.entries.map(\.kind) ?? [])
+        let changed = scan.manifest.entries.filter { !stored.contains($0.kind) }
+        try staged.copyMissing(of: changed, from: scan.files, isStopped: isStopped)
         return try staged.seal(whole, defersSync: true)
     }
 

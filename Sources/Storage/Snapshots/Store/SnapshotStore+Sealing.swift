@@ -79,7 +79,7 @@ extension SnapshotStore {
         defer { staged.remove() }
         var sources = FileLocations()
         sources.add(manifest, at: path)
-        try staged.copyMissing(of: manifest, from: sources) { false }
+        try staged.copyMissing(of: manifest.entries, from: sources) { false }
         return try staged.seal(manifest)
     }
 

@@ -95,13 +95,13 @@ package final class StagedLayer: Sendable {
         return try finish(file)
     }
 
-    /// Copies and verifies the files of a manifest that the store lacks, on all CPUs.
+    /// Copies and verifies those of the files that the store lacks, on all CPUs.
     func copyMissing(
-        of manifest: LayerManifest, from sources: FileLocations, isStopped: @Sendable () -> Bool
+        of entries: [LayerEntry], from sources: FileLocations, isStopped: @Sendable () -> Bool
     ) throws(SnapshotError) {
-        try ParallelWork.forEach(manifest.entries.count, inBatchesOf: 64) { batch throws(SnapshotError) in
+        try ParallelWork.forEach(entries.count, inBatchesOf: 64) { batch throws(SnapshotError) in
             guard !isStopped() else { throw .unsupported(path: path, "the operation was cancelled") }
-            for entry in manifest.entries[batch] {
+            for entry in entries[batch] {
                 guard case .file(let size, let content) = entry.kind, isMissing(entry.kind) else { continue }
                 let (name, file) = try makeFile()
                 try FileContent.copy(from: sources.open(content, shown: entry.path), to: file, size: size, entry.path)
