@@ -28,7 +28,7 @@ struct GraphBuilder {
 
     mutating func run(
         _ command: String, on root: Edge, reading mounts: [Edge] = [], mayHaveDevice: Bool = false,
-        ignoreCache: Bool = false
+        ignoreCache: Bool = false, cacheMount: String? = nil
     ) -> Edge {
         add(
             .with {
@@ -42,6 +42,13 @@ struct GraphBuilder {
                         $0.output = 0
                     }
                 ]
+                if let cacheMount {
+                    $0.exec.mounts.append(
+                        .with {
+                            ($0.dest, $0.input, $0.output) = ("/cache", -1, -1)
+                            ($0.mountType, $0.cacheOpt.id) = (.cache, cacheMount)
+                        })
+                }
                 for index in mounts.indices {
                     $0.exec.mounts.append(
                         .with {

@@ -1,3 +1,4 @@
+import CacheMap
 import ClusterModel
 import LLB
 import OCI
@@ -43,6 +44,28 @@ import Testing
         #expect(world.ran.filter { $0 == "make" }.count == 1)
         let copies = world.outcomes.keys.filter { world.command($0) == "copy /f /" }
         #expect(copies.count == 2)
+    }
+
+    @Test func `a repair keeps the writes that another build depends on, and else the newest`() throws {
+        var world = SolverHarness(seed: 1)
+        (world.tracksLineage, world.held) = (true, ["newer", "both", "slow"])
+        var builder = GraphBuilder()
+        let base = builder.source("docker-image://base@1")
+        let older = builder.run("older", on: base, cacheMount: "m")
+        let newer = builder.run("newer", on: base, cacheMount: "m")
+        try world.request("a", builder.graph(for: builder.run("both", on: older, reading: [newer], cacheMount: "m")))
+        world.settle()
+        world.finish("newer")
+        let both = try #require(world.holding.first).vertex
+        func required() -> [String] {
+            world.solver.mountWriters(of: both).required.flatMap { run in
+                world.runs.filter { $0.key == run.key }.map { world.command($0.vertex) }
+            }
+        }
+        #expect(required() == ["newer", "older"])
+        try world.request("b", builder.graph(for: builder.run("slow", on: older, cacheMount: "m")))
+        world.settle()
+        #expect(required() == ["older", "newer"])
     }
 
     @Test(arguments: [false, true])
