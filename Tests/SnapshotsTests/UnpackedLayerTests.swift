@@ -129,8 +129,8 @@ internal import Transfer
     }
 
     @Test(arguments: [
-        "setfattr -x trusted.peerbuild.state .", ": > index",
-        "setfattr -n trusted.peerbuild.state -v \"$(stat -c %i .) manifest earlier-boot\" .",
+        "setfattr -x \(UserNamespace.attributePrefix)state .", ": > index",
+        "setfattr -n \(UserNamespace.attributePrefix)state -v \"$(stat -c %i .) manifest earlier-boot\" .",
     ])
     func `after a crash, an unsynced directory keeps its moved files and loses its torn copies`(crash: String) throws {
         let store = try TestStore()
