@@ -13,14 +13,18 @@ start_nodes() {
     : >built
     # The random bytes show whether a step has run again.
     cat >context/Dockerfile <<'END'
+ARG RIGHT=with-mount
 FROM busybox AS base
 ARG NUMBER
 RUN echo $NUMBER >/number && head -c 200000 /dev/urandom >/base
 FROM base AS left
 RUN sleep 0.5 && sha256sum base number >/left.sum && cat /proc/sys/kernel/random/uuid >/left
-FROM base AS right
+FROM base AS without-mount
+RUN sha256sum base number >/right.sum && cat /proc/sys/kernel/random/uuid >/right
+FROM base AS with-mount
 RUN --mount=type=cache,target=/cache sleep 0.5 && cp base /cache/$NUMBER && cmp base /cache/$NUMBER && \
     sha256sum base number >/right.sum && cat /proc/sys/kernel/random/uuid >/right
+FROM $RIGHT AS right
 FROM scratch
 COPY --from=left /left* /number /base /
 COPY --from=right /right* /
@@ -81,16 +85,16 @@ restart_under_load() {
     } 9>"node$1.lock"
 }
 
-# Stops the clients, and repeats each of their builds.
+# Stops the clients, and repeats each build in `built`, whose lines are NUMBER [FLAG].
 end_load() {
-    local pid number count=0 lost=0
+    local pid number flag count=0 lost=0
     touch stop
     for pid in "${loads[@]}"; do wait "$pid" || fail "a client has failed"; done
     wait_for_cache_maps
-    for number in $(<built); do
-        build "$peerbuild" $((count++ % 3)) "again/$number"
+    while read -ru 8 number flag; do
+        build "$peerbuild" $((count++ % 3)) "again/$number" ${flag:+"$flag"}
         diff -rq {first,again}/"$number" >&2 || lost=$((lost + 1))
-    done
+    done 8<built
     grep -h 'is not drained' ./?.log >&2 || true
     check "$count builds gave correct files, and $lost of their results were lost" test $lost = 0
 }
