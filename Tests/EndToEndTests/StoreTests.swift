@@ -82,7 +82,8 @@ extension EndToEnd {
 
         @Test func `a prune on a holder keeps the layers that it is serving`() async throws {
             try await withWorkspace { workspace in
-                let cluster = try await Self.start(["a", "b"], rate: "8MB", in: workspace)
+                // The pull must outlast the prune, which takes seconds on a busy machine.
+                let cluster = try await Self.start(["a", "b"], rate: "1MB", in: workspace)
                 let (a, b) = (try cluster["a"], try cluster["b"])
                 try await a.mustBuild(try workspace.context("FROM base\n\(Self.large)\n"), base: cluster.base)
                 try await b.drain([a])
