@@ -82,9 +82,12 @@ package struct PlacementConstraints: Hashable, Sendable {
         var resolved = self
         resolved.memoryBytes = 0
         guard platform != nil || needsNetwork else { return resolved }
-        // Draining and excluded nodes count: a step must not lose its network because a node is cordoned.
+        // Draining and excluded nodes count: a step must not lose its network because a node is cordoned. Nor its
+        // platform, because a node has not been upgraded yet.
         func isOffered(_ constraints: PlacementConstraints) -> Bool {
-            nodes.contains { $0.condition != .notReady && constraints.unmet(by: $0).isEmpty }
+            nodes.contains {
+                $0.condition != .notReady && constraints.unmet(by: $0).allSatisfy { $0 == .mountBranches }
+            }
         }
         resolved.needsNetwork = false
         if !isOffered(resolved), platform?.amd64Level != 1 { resolved.platform?.variant = nil }
@@ -147,8 +150,9 @@ package struct PlacementConstraints: Hashable, Sendable {
         guard !required.isEmpty else { return nil }
         let lines = reasons.prefix(Self.listedMax).map { Self.list($0.names) + ": " + $0.text }
         let rest = reasons.count > Self.listedMax ? ["`peerbuild status` lists the other nodes"] : []
+        let remedy = nodes.contains { unmet(by: $0) == [.mountBranches] } ? Requirement.mountBranches : required[0]
         return "the step requires \(required.map(\.name).joined(separator: " and ")), which no available node offers "
-            + "(\((lines + rest).joined(separator: "; "))); \(required[0].remedy)"
+            + "(\((lines + rest).joined(separator: "; "))); \(remedy.remedy)"
     }
 
     /// The maximum number of reasons, and of node names per reason, in an error message.
@@ -243,7 +247,7 @@ private enum Requirement: Hashable {
         case .network: "see the warnings of `peerbuild status` on those nodes, or build with --network none"
         case .egressControl: "install iproute2 and nftables on the nodes"
         case .isolation: "add a node without --network-mode host and --no-process-sandbox for untrusted builds"
-        case .mountBranches: "upgrade a node that has slots"
+        case .mountBranches: "upgrade one of the nodes that lack only those"
         case .slot: "add a node with slots, or let steps wait for one with --placement-timeout"
         }
     }
