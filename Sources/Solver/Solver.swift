@@ -59,6 +59,8 @@ package struct Solver: Sendable {
     /// Only builds that started in the same epoch share vertices.
     var epochs: [CacheScope: Int] = [:]
     private var groups: [BuildID: SharingGroup] = [:]
+    /// For each build, the additional salt of the vertices that it has stopped sharing (`unshare`).
+    private var ownSalts: [BuildID: [Digest: [String]]] = [:]
     var expiries: [BuildID: CacheExpiry] = [:]
 
     package init() {}
@@ -242,13 +244,21 @@ package struct Solver: Sendable {
         precondition(
             inputs.count == vertex.inputs.count,
             "\(vertex.digest) comes before its inputs: \(inputs.count) of \(vertex.inputs.count) are there")
-        let salt = vertex.salt(inputs: inputs, session: session, group: group)
-        let id = VertexID(digest: vertex.digest, salt: salt)
+        let own = ownSalts[build]?[vertex.digest] ?? []
+        let id = VertexID(
+            digest: vertex.digest, salts: own + vertex.salts(inputs: inputs, session: session, group: group))
+        add(vertex, as: id, inputs: inputs, for: build, in: group.scope)
+        return id
+    }
+
+    private mutating func add(
+        _ vertex: Vertex, as id: VertexID, inputs: [LiveEdge], for build: BuildID, in scope: CacheScope
+    ) {
         if live[id] == nil {
             vertexCountEver += 1
             live[id] = LiveVertex(
                 id: id, vertex: vertex, inputs: inputs, dependencies: InputDependency.all(of: vertex),
-                ignoresCache: vertex.metadata.ignoreCache, scope: group.scope,
+                ignoresCache: vertex.metadata.ignoreCache, scope: scope,
                 isSecret: vertex.operation.usesSecrets || inputs.contains { live[$0.vertex]?.isSecret == true },
                 serial: vertexCountEver)
             // Only this loop adds the vertex, so if it is already a consumer, it is the last one.
@@ -274,7 +284,42 @@ package struct Solver: Sendable {
             live[id]?.builds.append(build)
             verticesByBuild[build, default: []].append(id)
         }
-        return id
+    }
+
+    /// Replaces a vertex and its descendants by new ones for these builds, if other builds hold it too.
+    ///
+    /// The other builds keep their results and their running steps.
+    ///
+    /// - Returns: the vertex that the builds hold now.
+    mutating func unshare(_ id: VertexID, for builds: [BuildID]) -> VertexID {
+        guard let root = live[id], !root.builds.allSatisfy(builds.contains) else { return id }
+        requestCount += 1
+        let salt = "own:\(requestCount)"
+        let originals = ([root] + reachable(from: [id], \.consumers)).sorted { $0.serial < $1.serial }
+        var copies: [VertexID: VertexID] = [:]
+        for original in originals where original.builds.contains(where: builds.contains) {
+            let copy = VertexID(digest: original.id.digest, salts: [original.id.salt, salt])
+            copies[original.id] = copy
+            let inputs = original.inputs.map { LiveEdge(vertex: copies[$0.vertex] ?? $0.vertex, output: $0.output) }
+            for build in original.builds where builds.contains(build) {
+                add(original.vertex, as: copy, inputs: inputs, for: build, in: original.scope)
+                forecasts[build]?.replace(original.id, with: copy)
+                effects.append(.left(original.id, build: build))
+            }
+            live[copy]?.inherit(from: original)
+        }
+        for index in targets.indices where builds.contains(targets[index].build) {
+            guard let copy = copies[targets[index].edge.vertex] else { continue }
+            targets[index].edge.vertex = copy
+            live[copy]?.isTarget = true
+            demandResult(copy, lazily: targets[index].isLazy)
+        }
+        for build in builds {
+            ownSalts[build, default: [:]][id.digest, default: []].append(salt)
+            verticesByBuild[build]?.removeAll { copies[$0] != nil }
+            leave(originals.filter { $0.builds.contains(build) }.map(\.id), build)
+        }
+        return copies[id] ?? id
     }
 
     private mutating func release(_ build: BuildID) {
@@ -282,10 +327,15 @@ package struct Solver: Sendable {
         failedBuilds.removeAll { $0 == build }
         forecasts[build] = nil
         expiries[build] = nil
+        ownSalts[build] = nil
         if let scope = groups.removeValue(forKey: build)?.scope, !groups.values.contains(where: { $0.scope == scope }) {
             epochs[scope] = nil
         }
-        let mine = verticesByBuild.removeValue(forKey: build) ?? []
+        leave(verticesByBuild.removeValue(forKey: build) ?? [], build)
+    }
+
+    /// Removes a build from vertices, and the vertices that no other build holds.
+    private mutating func leave(_ mine: [VertexID], _ build: BuildID) {
         for id in mine {
             precondition(
                 live[id]?.builds.contains(build) == true, "build \(build) holds \(id.digest), which is not its own")
@@ -321,7 +371,7 @@ package struct Solver: Sendable {
 }
 
 extension Vertex {
-    /// Returns the salt that keeps a vertex and its descendants apart from equal ones.
+    /// Returns the salts that keep a vertex and its descendants apart from equal ones.
     ///
     /// A client's directory belongs to the session that its source names, so its digest identifies it. A source that
     /// names no session belongs to the requesting build's session, as does one that uses a client's credentials. Work
@@ -329,7 +379,7 @@ extension Vertex {
     ///
     /// As in BuildKit, `local.unique` also identifies a directory: a build whose graph includes the result of another
     /// running build joins that build's vertex instead of reading a directory of the same name from its own client.
-    fileprivate func salt(inputs: [LiveEdge], session: String, group: Solver.SharingGroup) -> String {
+    fileprivate func salts(inputs: [LiveEdge], session: String, group: Solver.SharingGroup) -> Set<String> {
         var marks: Set<String> = inputs.isEmpty && group.epoch > 0 ? ["epoch:\(group.epoch)"] : []
         if inputs.isEmpty, !group.scope.isRoot { marks.insert("scope:" + group.scope.path) }
         if inputs.isEmpty, let ttl = group.ttl { marks.insert("ttl:\(ttl)") }
@@ -342,8 +392,14 @@ extension Vertex {
             // The client chooses the name, which must not pass for a further line of the salt.
             marks.insert("session:" + session.debugDescription)
         }
-        guard marks.count > 1 else { return marks.first ?? "" }
-        return Set(marks.flatMap { $0.split(separator: "\n") }).sorted().joined(separator: "\n")
+        return marks
+    }
+}
+
+extension VertexID {
+    fileprivate init(digest: Digest, salts: [String]) {
+        let lines = salts.count > 1 ? Set(salts.flatMap { $0.split(separator: "\n") }).sorted().map(String.init) : salts
+        self.init(digest: digest, salt: lines.joined(separator: "\n"))
     }
 }
 

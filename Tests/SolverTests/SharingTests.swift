@@ -46,26 +46,36 @@ import Testing
         #expect(copies.count == 2)
     }
 
-    @Test func `a repair keeps the writes that another build depends on, and else the newest`() throws {
-        var world = SolverHarness(seed: 1)
-        (world.tracksLineage, world.held) = (true, ["newer", "both", "slow"])
+    @Test(arguments: 1...20 as ClosedRange<UInt64>, [false, true])
+    func `a repair of a cache mount restarts no step of another build`(seed: UInt64, ignoring: Bool) throws {
+        var world = SolverHarness(seed: seed)
+        (world.tracksLineage, world.growsLayers, world.held) = (true, true, ["reader", "slow"])
         var builder = GraphBuilder()
         let base = builder.source("docker-image://base@1")
-        let older = builder.run("older", on: base, cacheMount: "m")
-        let newer = builder.run("newer", on: base, cacheMount: "m")
-        try world.request("a", builder.graph(for: builder.run("both", on: older, reading: [newer], cacheMount: "m")))
+        let first = builder.run("first", on: base, ignoreCache: ignoring, cacheMount: "m")
+        let second = builder.run("second", on: first, ignoreCache: ignoring, cacheMount: "m")
+        let reader = builder.run("reader", on: second, cacheMount: "m")
+        let slow = builder.run("slow", on: second)
+        try world.request("a", builder.graph(for: reader))
+        try world.request("b", builder.graph(for: slow))
         world.settle()
-        world.finish("newer")
-        let both = try #require(world.holding.first).vertex
-        func required() -> [String] {
-            world.solver.mountWriters(of: both).required.flatMap { run in
-                world.runs.filter { $0.key == run.key }.map { world.command($0.vertex) }
-            }
-        }
-        #expect(required() == ["newer", "older"])
-        try world.request("b", builder.graph(for: builder.run("slow", on: older, cacheMount: "m")))
-        world.settle()
-        #expect(required() == ["older", "newer"])
+        let step = try #require(world.holding.first { world.command($0.vertex) == "reader" }).vertex
+        let missing = world.solver.mountWriters(of: step).required
+        #expect(missing.count == 2)
+        (world.records, world.ran) = (world.records.filter { key, _ in !missing.contains { $0.key == key } }, [])
+        world.end(step, with: .mountWritesMissing(step, missing))
+        #expect(world.ran == ["first", "second", "reader"])
+        // A later request of the build continues on the new results.
+        try world.request("a", builder.graph(for: builder.run("later", on: reader)))
+        world.finish("reader")
+        world.finish("slow")
+        #expect(world.ran == ["first", "second", "reader", "later"])
+        let repaired = try #require(world.fulfilled["a"]).sorted { $0.layers.count < $1.layers.count }
+        let kept = try #require(world.fulfilled["b"]?.first)
+        #expect(repaired.count == 2 && repaired[1].layers.starts(with: repaired[0].layers))
+        #expect(repaired[0].layers[1] != kept.layers[1])
+        for build in ["a", "b"] as [BuildID] { world.send(.released(build: build)) }
+        #expect(world.solver.vertexCount == 0 && world.solver.segmentCountHeld == 0)
     }
 
     @Test(arguments: [false, true])

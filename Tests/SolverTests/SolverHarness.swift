@@ -83,6 +83,13 @@ struct SolverHarness {
         settle()
     }
 
+    /// Ends a held step without a result.
+    mutating func end(_ id: VertexID, with event: SolverEvent) {
+        holding.removeAll { $0.vertex == id }
+        send(event)
+        settle()
+    }
+
     func command(_ id: VertexID) -> String {
         guard let vertex = solver.vertex(id) else { return "" }
         return switch vertex.operation.op {
@@ -131,7 +138,7 @@ struct SolverHarness {
         case .alias(let alias, let record): records[alias] = record
         case .completed(let id, let outcome, _): outcomes[id] = outcome
         case .vertexFailed, .completedLazily: break
-        case .follows: break
+        case .follows, .left: break
         case .joined(let id, let build): joined.append((id, build))
         case .fulfilled(let build, _, let input, _): fulfilled[build, default: []].append(input.chain)
         case .buildFailed(let build, _, let failure): failed[build] = failure

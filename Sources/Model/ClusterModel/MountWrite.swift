@@ -14,7 +14,7 @@ package struct MountWrite: Hashable, Sendable {
     }
 }
 
-/// The earlier writes that a step's cache mounts must or should contain; each list has the most valuable first.
+/// The earlier writes that a step's cache mounts must or should contain; each list has the newest first.
 package struct MountRequirements: Hashable, Sendable {
     /// The writes of the steps that it depends on.
     package var required: [MountWrite] = []

@@ -34,6 +34,10 @@ struct BuildForecast: Sendable {
         }
     }
 
+    mutating func replace(_ id: VertexID, with copy: VertexID) {
+        (steps[copy], chains[copy]) = (steps.removeValue(forKey: id), chains.removeValue(forKey: id))
+    }
+
     /// Records that the step does not need to run.
     mutating func skip(_ id: VertexID) { if steps[id] != nil { set(id, Step(isSkipped: true)) } }
 

@@ -140,16 +140,18 @@ struct LiveVertex: Sendable {
         var fresh = LiveVertex(
             id: id, vertex: vertex, inputs: inputs, dependencies: dependencies, ignoresCache: ignoresCache,
             scope: scope, isSecret: isSecret, serial: serial)
-        (fresh.consumers, fresh.builds, fresh.deliveredTo, fresh.isTarget) = (consumers, builds, deliveredTo, isTarget)
-        (fresh.segment, fresh.excluded, fresh.refusals, fresh.failedHolders) = (
-            segment, excluded, refusals, failedHolders
-        )
-        (fresh.resultVersion, fresh.resultsLost, fresh.ignoresRemoteCache) = (
-            resultVersion, resultsLost, ignoresRemoteCache
-        )
-        (fresh.skipsOptionalDevices, fresh.isRead, fresh.hasReader) = (skipsOptionalDevices, isRead, hasReader)
-        fresh.mountRepairs = mountRepairs
+        (fresh.consumers, fresh.builds, fresh.isTarget, fresh.segment) = (consumers, builds, isTarget, segment)
+        fresh.inherit(from: self)
         return fresh
+    }
+
+    /// Takes over what is known about a vertex, whatever its result.
+    mutating func inherit(from other: LiveVertex) {
+        (excluded, refusals, failedHolders) = (other.excluded, other.refusals, other.failedHolders)
+        (resultVersion, resultsLost, mountRepairs) = (other.resultVersion, other.resultsLost, other.mountRepairs)
+        (ignoresRemoteCache, skipsOptionalDevices) = (other.ignoresRemoteCache, other.skipsOptionalDevices)
+        (isSecret, isRead, hasReader) = (other.isSecret, other.isRead, other.hasReader)
+        deliveredTo = other.deliveredTo.filter(builds.contains)
     }
 
     /// Withdraws a speculative demand, because a cache knows the vertex and may have the results of its consumers.

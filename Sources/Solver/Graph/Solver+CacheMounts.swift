@@ -3,10 +3,7 @@ package import ClusterModel
 package import LLB
 package import OCI
 
-/// The earlier runs that have written to the cache mounts of a step.
-///
-/// If no branch has them all, the first in a list are kept. Those are the runs that other builds share, because a repair
-/// would restart the steps of those builds, and then the newest.
+/// The earlier runs that have written to the cache mounts of a step; each list has the newest first.
 package struct MountWriters: Hashable, Sendable {
     /// Those that the step depends on, directly or through files that it reads.
     package var required: [Lineage.Run] = []
@@ -30,7 +27,7 @@ package struct MountWriters: Hashable, Sendable {
 /// They follow from the live graph and not from one lineage: a cache hit by content has the lineage of another build,
 /// whose writers may differ.
 extension Solver {
-    /// The number of times that a step may find writes missing; each repair keeps the same runs, so one is nearly always enough.
+    /// The number of times that a step may find writes missing; each repair keeps the newest, so one is nearly always enough.
     private static let mountRepairsMax = 8
 
     /// Returns the finished writers of a vertex's cache mounts.
@@ -39,13 +36,11 @@ extension Solver {
         var writers = MountWriters()
         guard !ids.isEmpty else { return writers }
         let earlier = ancestors(of: [id])
-        let required = runs(writing: ids, among: earlier, for: id)
+        let required = runs(writing: ids, among: earlier)
         writers.required = required.map(\.run)
         writers.unnamed = required.filter(\.isUnnamed).map(\.run)
         let keys = Set(writers.required.map(\.key))
-        writers.preferred = runs(writing: ids, among: related(to: id), for: id).map(\.run).filter {
-            !keys.contains($0.key)
-        }
+        writers.preferred = runs(writing: ids, among: related(to: id)).map(\.run).filter { !keys.contains($0.key) }
         return writers
     }
 
@@ -78,7 +73,12 @@ extension Solver {
         live[id]?.mountRepairs += 1
         resume(id, in: .awaitingInputs)
         let keys = Set(runs.map(\.key))
-        for writer in ancestors(of: [id]) where writer.key.map(keys.contains) == true { rebuild(writer.id) }
+        for key in keys { uncachedRuns[key.scoped(vertex.scope)] = nil }
+        // Descendants first, because unsharing a vertex changes their IDs.
+        for writer in ancestors(of: [id]).sorted(by: { $0.serial > $1.serial })
+        where writer.key.map(keys.contains) == true {
+            rebuild(unshare(writer.id, for: vertex.builds))
+        }
     }
 
     /// Returns the ancestors of the vertex's descendants that use one of the mounts that it writes to.
@@ -93,7 +93,7 @@ extension Solver {
     private func ancestors(of ids: [VertexID]) -> [LiveVertex] { reachable(from: ids) { $0.inputs.map(\.vertex) } }
 
     /// Returns the vertices that follow from these in one or more steps, the nearest first.
-    private func reachable(from ids: [VertexID], _ next: (LiveVertex) -> [VertexID]) -> [LiveVertex] {
+    func reachable(from ids: [VertexID], _ next: (LiveVertex) -> [VertexID]) -> [LiveVertex] {
         var (found, seen) = ([LiveVertex](), Set<VertexID>())
         var pending = ids.compactMap { live[$0] }.flatMap(next)[...]
         while let id = pending.popFirst() {
@@ -104,18 +104,15 @@ extension Solver {
         return found
     }
 
-    /// Returns the known runs of those vertices that write to one of the mounts of `step`, in the order of `MountWriters`.
+    /// Returns the known runs of those vertices that write to one of the mounts, the newest first.
     ///
     /// A writer that a cache hit has skipped has no result, but the hit names its run. A result that was lost with its
     /// node still counts: a step that was assigned before may find its layers on another node.
     private func runs(
-        writing ids: Set<String>, among vertices: [LiveVertex], for step: VertexID
+        writing ids: Set<String>, among vertices: [LiveVertex]
     ) -> [(run: Lineage.Run, isUnnamed: Bool)] {
         let lineages = vertices.flatMap { [($0.anyResult ?? $0.inferredResult)?.lineage ?? Lineage(), $0.reads] }
             .filter { !$0.runs.isEmpty }
-        let own = Set(builds(of: step))
-        let shared = Set(vertices.lazy.filter { !own.isSuperset(of: $0.builds) }.compactMap(\.key))
-        func rank(_ run: Lineage.Run) -> (Int, Int64, CacheKey) { (shared.contains(run.key) ? 1 : 0, run.id, run.key) }
         return vertices.compactMap { vertex -> (run: Lineage.Run, isUnnamed: Bool)? in
             let written = vertex.vertex.operation.writtenCacheMounts.map(\.id).filter(ids.contains)
             guard let key = vertex.key, !written.isEmpty,
@@ -125,7 +122,7 @@ extension Solver {
             guard !run.mountWrites.isEmpty else { return (run, lineage.hasUnnamedMountWrites) }
             // The ID of a mount is not part of a cache key.
             return (run, !written.allSatisfy { id in run.mountWrites.contains { $0.isToMount(withID: id) } })
-        }.sorted { rank($0.run) > rank($1.run) }
+        }.sorted { ($0.run.id, $0.run.key) > ($1.run.id, $1.run.key) }
     }
 }
 

@@ -89,6 +89,8 @@ package enum SolverEffect: Hashable, Sendable {
     case alias(CacheKey, FoundRecord)
     /// A build joined an existing vertex: replay the vertex's progress to it.
     case joined(VertexID, build: BuildID)
+    /// A build has got its own copy of a vertex: stop sending it the vertex's progress.
+    case left(VertexID, build: BuildID)
     /// A vertex waits for a duplicate: relay the duplicate's progress.
     case follows(VertexID, duplicate: VertexID)
     /// A vertex has its result.

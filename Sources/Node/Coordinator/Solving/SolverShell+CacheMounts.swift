@@ -9,7 +9,7 @@ internal import Tasks
 /// Steps that depend on each other through cache mounts (docs/dev/decisions/002-cache-mounts.md).
 ///
 /// A writer whose writes are missing is replaced like an expired run: the builds skip its results, it runs with the next
-/// generation, and its new result invalidates the old one, also in the bucket. Running builds of other nodes keep theirs.
+/// generation, and its new result invalidates the old one, also in the bucket. Other running builds keep theirs.
 extension SolverShell {
     /// Waits for the writers that could not share a directory with a step, although a later step needs them together.
     func waitForExclusiveWriters(of id: VertexID) async throws {
@@ -29,14 +29,6 @@ extension SolverShell {
         }
         let steps = runs.count == 1 ? "an earlier step: running it" : "\(runs.count) earlier steps: running them"
         broadcaster(of: id).status(.done("the cache mounts lack the files of \(steps) again first"))
-    }
-
-    /// Returns the build for which a vertex runs: the one that has last missed its writes, or else the first.
-    ///
-    /// An earlier build may still be using a branch from before `--no-cache`, which a later build never gets.
-    func client(running assignment: Assignment) -> Client? {
-        let sharers = owners(of: assignment.vertex).map(\.1)
-        return sharers.max { $0.lostWriters[assignment.key]?.id ?? 0 < $1.lostWriters[assignment.key]?.id ?? 0 }
     }
 
     /// Whether a result derives from a run that one of the vertex's builds replaces.

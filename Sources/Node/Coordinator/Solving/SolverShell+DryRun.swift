@@ -49,7 +49,7 @@ extension SolverShell {
             return true
         case .alias, .startTimeout: return true
         case .digestContent(_, _, let tree, _): return tree.holders.isEmpty
-        case .identifySource, .lookUp, .compared, .load, .fellBack, .cancel, .joined, .follows, .completed,
+        case .identifySource, .lookUp, .compared, .load, .fellBack, .cancel, .joined, .left, .follows, .completed,
             .describe, .completedLazily, .vertexFailed, .fulfilled, .buildFailed:
             return false
         }

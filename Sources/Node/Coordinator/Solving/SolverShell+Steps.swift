@@ -36,7 +36,7 @@ extension SolverShell {
 
     private func dispatch(_ assignment: Assignment, after writers: MountWriters = MountWriters()) async {
         let id = assignment.vertex
-        guard let vertex = solver.vertex(id), let client = client(running: assignment) else { return }
+        guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
         let resolver = sources.serving(client.identity)
         var pinned = vertex
         if let identifier = pinnedIdentifiers[id]?[assignment.key] { pinned.operation.source.identifier = identifier }

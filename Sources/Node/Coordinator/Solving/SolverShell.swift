@@ -271,6 +271,8 @@ package actor SolverShell: NodeComponent, ResultUser {
         case .completedLazily(let id, let ancestors): completedLazily(id, ancestors)
         case .joined(let id, let build):
             if let client = clients[build] { broadcasters[id]?.join(client.progress) }
+        case .left(let id, let build):
+            if let client = clients[build] { broadcasters[id]?.leave(client.progress) }
         case .follows(let id, let duplicate): broadcaster(of: duplicate).relay(to: broadcaster(of: id))
         case .vertexFailed(let id, let failure):
             // A later build that joins the vertex starts it anew.

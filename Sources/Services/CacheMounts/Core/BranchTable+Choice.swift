@@ -184,7 +184,7 @@ extension BranchTable {
             && request.requirements.preferred.allSatisfy(option.history.contains)
     }
 
-    /// Returns the required writes that the best state lacks; it keeps the first, so that repairs converge.
+    /// Returns the required writes that the best state lacks; it keeps the newest, so that repairs converge.
     private func missingWrites(of request: BranchRequest, in options: [Option]) -> [MountWrite] {
         let required = request.requirements.required
         let kept = options.map { option in required.map { option.history.contains($0) ? 1 : 0 } }
