@@ -78,6 +78,23 @@ import Testing
         #expect(third.branch != second.branch && history.contains(first.write) && !history.contains(second.write))
     }
 
+    @Test func `an empty directory that was only read does not hide the branch of an ancestor scope`() throws {
+        var node = Node()
+        let child = MountName(key: .of([3]), id: "/c", scope: try #require(CacheScope("pr")))
+        func read(by build: UInt64) -> BranchReason.Basis? {
+            var request = node.request(build: build)
+            request.sources.insert(.init(mount: child, generation: MountGeneration(), allowsSecrets: true), at: 0)
+            request.writes = false
+            guard case .granted(let id, _, let reason) = node.choose(request) else { return nil }
+            node.table.handle(.restored(id), at: node.now)
+            node.table.handle(.released(step: request.step), at: node.now)
+            return reason.basis
+        }
+        #expect(read(by: 1) == .empty)
+        node.save(try node.run(node.request(build: 2)).branch)
+        #expect(read(by: 3) == .inherited(.root))
+    }
+
     @Test func `of two diverged writes, the older one is missing`() throws {
         var node = Node()
         let requests = [node.request(build: 1, .private)]

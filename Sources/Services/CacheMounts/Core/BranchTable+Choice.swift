@@ -165,7 +165,8 @@ extension BranchTable {
             case .offer(let offer): offer.holder.node == selfID ? 2 : offer.holder == .bucket ? 4 : 3
             case .empty: 6
             }
-        let common = [~UInt64(option.depth)]
+        // A directory that steps have only read must not hide an ancestor's files.
+        let common = [history.head == nil ? 0 : ~UInt64(option.depth)]
         guard !request.isSingleBranch else { return common + [history.time, ~cost] }
         return request.requirements.preferred.map { history.contains($0) ? 1 : 0 }
             + [isHeld(option, by: user.build) ? .max : history.builds[user.build]] + common
