@@ -65,6 +65,7 @@ extension EndToEnd {
                 let result = try await a.mustBuild(context, base: cluster.base, ["-o", workspace.path + "/out"])
                 #expect(result.errors.contains("running it again first"))
                 #expect(try workspace.text(of: workspace.path + "/out/seen") == "package\n")
+                #expect(try await a.command(["why", "echo package"]).output.contains("files in a cache mount"))
                 let broken = try await a.build(context, base: cluster.base, ["--target", "broken"])
                 #expect(broken.status == 1 && !broken.errors.contains("running it again first"))
             }

@@ -48,6 +48,11 @@ package struct BuildComparison: Sendable {
                 let text = "it is built on a step whose cached result had expired (--cache-ttl)"
                 return (other.reference, [CacheMissReason(.expired, "", text)])
             }
+            guard step.expiry != .lostWrites else {
+                let text =
+                    "a later step needed files in a cache mount that no node had; this step or an earlier one writes them"
+                return (other.reference, [CacheMissReason(.collected, "", text)])
+            }
             // A very recent result is obtained through its claim, before the cache map advertises it.
             guard step.outcome != .unfinished, step.outcome != .shared else { return (other.reference, []) }
             let holder = same.node.isEmpty ? "its node" : "node \(same.node)"

@@ -15,12 +15,14 @@ package struct StepRecord: Sendable, Hashable {
         var hasResult: Bool { self != .failed && self != .unfinished }
     }
 
-    /// The way in which the build's TTL affected a step; the raw values are stored.
+    /// The reason why the build has replaced a step's cached result; the raw values are stored.
     package enum Expiry: String, Sendable {
         /// Its cached result was too old.
         case own = "2"
         /// It is built on a step whose cached result was too old.
         case inherited = "3"
+        /// A cache mount had lost its writes, or those of a step that it is built on.
+        case lostWrites = "4"
     }
 
     /// One property of a step's operation.

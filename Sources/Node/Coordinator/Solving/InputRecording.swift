@@ -24,6 +24,8 @@ struct InputRecording: Sendable {
     let lineage: Lineage
     /// The keys of the steps whose results were too old.
     let expired: [CacheKey: Int64]
+    /// The steps that ran again because a cache mount lacked their writes.
+    let lostWriters: [CacheKey: Lineage.Run]
     let progress: BuildProgress
     let snapshots: SnapshotStore
 
@@ -35,6 +37,7 @@ struct InputRecording: Sendable {
         contents = await build.node.solver.contentDigests(for: build.id)
         lineage = await build.node.solver.runs(of: build.id)
         expired = await build.node.solver.expiredKeys[build.id] ?? [:]
+        lostWriters = await build.node.solver.clients[build.id]?.lostWriters ?? [:]
     }
 
     /// Nil for a build without steps or beyond the limits of `BuildInputs`.
@@ -83,6 +86,11 @@ struct InputRecording: Sendable {
                 {
                     step.expiry = .inherited
                 }
+            }
+            if step.expiry == nil, let lineage = outcomes[vertex.digest]?.result?.lineage,
+                lostWriters.keys.contains(where: { lineage[$0] != nil })
+            {
+                step.expiry = .lostWrites
             }
             inputs.steps.append(step)
         }
