@@ -270,10 +270,11 @@ struct ClientScopeTests {
     @Test func `the options of every gateway call are checked`() async throws {
         try await Self.run { clients in
             let (guest, header) = (clients.pullRequest, Harness.metadata("b"))
-            let unknown = await Self.failure {
-                _ = try await guest.control.solve(.with { ($0.ref, $0.frontendAttrs) = ("a", ["marker": ""]) })
+            let long = await Self.failure {
+                let exporters = Array(repeating: Moby_Buildkit_V1_Exporter(), count: OptionRules.entriesMax + 1)
+                _ = try await guest.control.solve(.with { ($0.ref, $0.exporters) = ("a", exporters) })
             }
-            #expect(unknown?.message.contains(#"may not use the frontend option "marker""#) == true)
+            #expect(long?.message.contains("entries in the field Exporters") == true)
             async let build: Void = Self.solve(guest, "b", hasDefinition: false)
             var container = Moby_Buildkit_V1_Frontend_NewContainerRequest.with { $0.containerID = "c" }
             _ = try await guest.bridge.newContainer(container, metadata: header)

@@ -114,11 +114,11 @@ import Testing
             let denial = try Self.denial(of: check)
             #expect(denial.map { $0.contains("entitlement \(needed ?? "none");") } ?? (needed == nil), "\(number)")
             #expect(try Self.denial(of: check, granting: needed.map { [$0] }) == nil, "\(number)")
-            #expect(try Self.denial(of: check, in: "") == nil && check.warnings.isEmpty, "\(number)")
+            #expect(try Self.denial(of: check, in: "") == nil && check.warnings(in: .root).isEmpty, "\(number)")
         }
     }
 
-    @Test func `an option without a rule is denied in a scope, and gets a warning outside`() throws {
+    @Test func `an option without a rule gets a warning, and fails no build`() throws {
         typealias Solve = Moby_Buildkit_V1_SolveRequest
         // The field 300 with the number 1.
         let mount = try Pb_Mount(serializedBytes: [0xE0, 0x12, 0x01] as [UInt8])
@@ -127,21 +127,22 @@ import Testing
             (OptionCheck(Moby_Buildkit_V1_StatusRequest.with { $0.ref = "a" }), "the field 1 of moby", true),
             (OptionCheck(Pb_SourceOp.with { $0.attrs["peerbuild.git.ref"] = "a" }), "source option", true),
             (OptionCheck(Solve.with { $0.frontendAttrs["marker"] = "" }), #"frontend option "marker""#, true),
-            // Exporters and caches have warnings of their own.
+            // In the root scope, exporters and caches have warnings of their own.
             (
                 OptionCheck(Solve.with { $0.exporterAttrsDeprecated["peerbuild.origins"] = "" }), "exporter option",
                 false
             ),
             (OptionCheck(Solve.with { $0.cache.exports = [.with { $0.attrs["marker"] = "" }] }), "cache option", false),
         ]
+        let shop = try #require(CacheScope("shop"))
         for (check, name, warns) in cases {
-            let all: Set<Entitlement> = [.device, .hostResources, .networkHost, .securityInsecure]
-            #expect(try Self.denial(of: check, granting: all)?.contains(name) == true, "\(name)")
-            #expect(try Self.denial(of: check, in: "") == nil)
-            #expect(check.warnings.map { $0.contains(name) } == (warns ? [true] : []), "\(name)")
+            #expect(try Self.denial(of: check) == nil, "\(name)")
+            #expect(check.warnings(in: shop).map { $0.contains(name) } == [true], "\(name)")
+            #expect(check.warnings(in: .root).map { $0.contains(name) } == (warns ? [true] : []), "\(name)")
         }
-        let ofImage = Solve.with { $0.frontendAttrs = ["source": "example.com/frontend", "marker": ""] }
-        #expect(try Self.denial(of: OptionCheck(ofImage)) == nil)
+        let ofImage = ["source": "example.com/frontend", "marker": ""]
+        #expect(OptionCheck(Solve.with { $0.frontendAttrs = ofImage }).warnings(in: shop).isEmpty)
+        #expect(ofImage.withRules(for: .frontend, in: shop) == ofImage)
     }
 
     @Test func `a scope cannot send lists of any length`() throws {

@@ -1,6 +1,5 @@
 import Authorization
 import ClusterModel
-import Coordinator
 import Exporters
 import Interfaces
 import LLB
@@ -8,6 +7,7 @@ import SwiftProtobuf
 import Synchronization
 import Testing
 
+@testable import Coordinator
 @testable import Daemon
 @testable import Execution
 @testable import NodeFixtures
@@ -35,6 +35,33 @@ struct BuildVisibilityTests {
 
     private static func set(_ text: String, in node: inout NodeConfiguration, _ change: (inout ScopePolicy) -> Void) {
         if let pattern = ScopePattern(text) { change(&node.scopes.tables[pattern, default: ScopePolicy()]) }
+    }
+
+    @Test(arguments: ["shop", ""]) func `no code gets an option without a rule from a scope`(path: String) async throws
+    {
+        try await TestCluster.with(1) { cluster in
+            let handle = try await Self.begin("marked", in: path, cluster) {
+                $0.attributes = ["marker": "", "target": "a"]
+                $0.exporters = [ExporterRequest(type: "image", attributes: ["marker": "", "name": "a"])]
+                $0.cacheExports = [CacheOption(type: "inline", attributes: ["marker": "", "mode": "min"])]
+                $0.cacheImports = [CacheOption(type: "local", attributes: ["marker": "", "src": "a"])]
+            }
+            let build = try #require(handle as? Build)
+            var graph = TestGraph()
+            let attributes = ["marker": "", "http.filename": "a"]
+            let source = graph.add(
+                .with { ($0.source.identifier, $0.source.attrs) = ("http://127.0.0.1:1/a", attributes) })
+            let loaded = try await build.load(try graph.definition(for: source))
+            let request = build.request
+            for kept in [
+                request.attributes, request.exporters[0].attributes, request.cacheExports[0].attributes,
+                request.cacheImports[0].attributes,
+                build.graphs[loaded.id]?.vertices.first?.operation.source.attrs ?? [:],
+            ] {
+                #expect(kept.count == (path.isEmpty ? 2 : 1) && (kept["marker"] != nil) == path.isEmpty)
+            }
+            await build.abandon(reason: "the test is over")
+        }
     }
 
     @Test func `the calls of an ended build do not reach a later build with its reference`() async throws {
@@ -89,17 +116,7 @@ struct BuildVisibilityTests {
             let denied = try await Self.begin("denied", cluster) { $0.auditDenial = { audited.withLock { $0 += 1 } } }
             var error = await #expect(throws: BuildError.self) { try await denied.load(leaving) }
             #expect(error?.isDenial == true && error?.message.contains("cgroupParent") == true)
-            let source = Pb_SourceOp.with { ($0.identifier, $0.attrs) = ("http://127.0.0.1:1/a", ["marker": ""]) }
-            error = await #expect(throws: BuildError.self) {
-                try await denied.resolveSource(SourceQuery(source), policies: [])
-            }
-            #expect(error?.isDenial == true)
-            error = await #expect(throws: BuildError.self) {
-                _ = try await Self.begin("cache", cluster) {
-                    $0.cacheImports = [CacheOption(type: "registry", attributes: ["marker": ""])]
-                }
-            }
-            #expect(error?.isDenial == true && audited.withLock(\.self) == 2)
+            #expect(audited.withLock(\.self) == 1)
 
             let granted = try await Self.begin("granted", in: "granted", cluster)
             error = await #expect(throws: BuildError.self) { try await granted.evaluate(granted.load(leaving)) }

@@ -36,8 +36,7 @@ package struct OptionCheck: Sendable {
             let option = { "the \(kind.rawValue) option \(Self.shown(name))" }
             if let rule = OptionRules.rule(of: name, kind) {
                 apply(rule, to: option(), value: value)
-            } else if kind != .frontend || attributes["source"] == nil {
-                // A frontend image has options of its own, which reach only its container.
+            } else if attributes.needRules(for: kind) {
                 addUnknown(option(), isReported: kind == .exporter || kind == .cache)
             }
         }
@@ -49,18 +48,15 @@ package struct OptionCheck: Sendable {
             if let denial = limits.denial(of: [entitlement]) { return "\(denial) (needed for \(option))" }
         }
         guard !scope.isRoot else { return nil }
-        if let option = unknown.keys.min() {
-            return "permission denied: scope \(scope) may not use \(option), which this node does not know; check its "
-                + "spelling, build without it, or upgrade the node"
-        }
         return longList.map {
             "permission denied: scope \(scope) may use at most \(OptionRules.entriesMax) entries in \($0); use fewer"
         }
     }
 
-    /// The warnings for a build that is not denied.
-    package var warnings: [String] {
-        unknown.filter { !$0.value }.keys.sorted().map { "this node does not know \($0), and ignores it" }
+    /// Returns the warnings for a build that is not denied; in a scope, the readers do not get options without a rule.
+    package func warnings(in scope: CacheScope) -> [String] {
+        unknown.filter { !$0.value || !scope.isRoot }.keys.sorted()
+            .map { "this node does not know \($0), and ignores it" }
     }
 
     private static func shown(_ name: String) -> String {

@@ -2,7 +2,7 @@ internal import ClusterModel
 
 /// The rule for each field and attribute that a client or a frontend can send with a build.
 ///
-/// Whatever is not listed here is denied to the builds of a scope. `OptionCheck` applies the rules, and
+/// Whatever is not listed here is dropped from the builds of a scope. `OptionCheck` applies the rules, and
 /// docs/dev/decisions/013-options-and-visibility.md gives the reasons.
 package enum OptionRules {
     /// The most mounts, exporters, caches or policy rules in one list; each costs the node far more than its bytes.

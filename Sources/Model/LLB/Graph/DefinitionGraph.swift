@@ -23,6 +23,15 @@ package struct DefinitionGraph: Sendable {
     /// Returns the vertex with this digest, or nil if it is not in the graph.
     package func vertex(_ digest: Digest) -> Vertex? { positions[digest].map { vertices[$0] } }
 
+    /// Changes the sources, which keep their digests; all builds that share a vertex must make the same change.
+    package mutating func changeSources(_ change: (Pb_SourceOp) -> Pb_SourceOp) {
+        for index in vertices.indices {
+            if case .source(let source)? = vertices[index].operation.op {
+                vertices[index].operation.source = change(source)
+            }
+        }
+    }
+
     /// The same graph, in which every vertex but the sources ignores the cache.
     package var ignoringCache: DefinitionGraph {
         var graph = self

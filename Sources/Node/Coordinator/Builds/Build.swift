@@ -93,7 +93,7 @@ final class Build: BuildHandle {
             request.auditDenial()
             throw BuildError(denial: denial)
         }
-        for warning in options.warnings
+        for warning in options.warnings(in: request.identity.scope)
         where optionWarnings.withLock({ $0.count < Self.optionWarningsMax && $0.insert(warning).inserted }) {
             progress.warn("checking the build's options", warning)
         }
@@ -131,7 +131,7 @@ final class Build: BuildHandle {
 
     func read(_ caches: [CacheOption]) async throws {
         try admit(caches)
-        guard let imports = open(caches) else { return }
+        guard let imports = open(caches.withRules(in: request.identity.scope)) else { return }
         await node.solver.add(imports, to: id)
     }
 
@@ -140,7 +140,7 @@ final class Build: BuildHandle {
     func load(_ definition: Pb_Definition, policies: [SourcePolicy]) async throws -> BuildReference {
         guard !definition.def.isEmpty else { return .scratch }
         let definition = request.usesProxyNetwork ? try definition.setting(proxyNetwork()) : definition
-        let graph = try await untilStopped { [policy] in try await policy.evaluate(definition, policies) }
+        var graph = try await untilStopped { [policy] in try await policy.evaluate(definition, policies) }
         // Checked before any lookup, so that a cached or shared result cannot bypass --allow.
         for vertex in graph.vertices {
             guard case .exec(let exec) = vertex.operation.op,
@@ -154,6 +154,7 @@ final class Build: BuildHandle {
             options.add(vertex.metadata)
         }
         try admit(options)
+        graph.changeSources { $0.withRules(in: request.identity.scope) }
         // A probe only reads sources, and a dry run runs no step.
         if !request.isDryRun, graph.vertices.contains(where: { $0.source == nil }) { request.listing.list() }
         // The definition is kept in several forms, and each vertex has a state in the solver and in the progress.
@@ -273,8 +274,10 @@ final class Build: BuildHandle {
     }
 
     private func metadata(of query: SourceQuery, shownBy vertex: Digest?) async throws -> ResolvedSource {
+        try admit(OptionCheck(query.source))
+        var query = query
+        query.source = query.source.withRules(in: request.identity.scope)
         let source = query.source
-        try admit(OptionCheck(source))
         var session = request.session
         if let named = SourceSession(of: source), named.id != session?.id {
             session = try await request.findSession(named.id)
@@ -353,8 +356,9 @@ final class Build: BuildHandle {
     func runFrontend(
         _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
     ) async throws -> BuildResult {
+        let attributes = attributes.withRules(for: .frontend, in: request.identity.scope)
         // Provenance names the frontend that ran, also if the request names an image that it replaces.
-        try await recordingFrontend(FrontendRun.builtIn, attributes: attributes, inputs: inputs) {
+        return try await recordingFrontend(FrontendRun.builtIn, attributes: attributes, inputs: inputs) {
             try await self.untilStopped {
                 try await FrontendRun(build: self).run(name, attributes: attributes, inputs: inputs)
             }

@@ -81,6 +81,7 @@ package final class BuildController: BuildBackend, NodeComponent {
     package func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
         var request = request
         let scopeLimits = try admit(&request.identity)
+        request.dropOptionsWithoutRules()
         request.identity.secretSharingScopes = Set(
             request.identity.scope.readable.dropFirst().filter(coordinator.settings.scopes.sharesSecretResults))
         // `security.insecure` and `network.host` need a node that allows them; devices only the client's consent.

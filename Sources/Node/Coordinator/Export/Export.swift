@@ -72,7 +72,7 @@ struct Export: Sendable {
         let references = result.allReferences.filter { !$0.isScratch }.map(\.id)
         let exporters = try await session().findExporters(metadata: result.metadata, references: references)
         try build.admit(exporters.reduce(into: OptionCheck()) { $0.add($1.attributes, of: .exporter) })
-        return exporters
+        return exporters.withRules(in: build.request.identity.scope)
     }
 
     private func export(
