@@ -43,6 +43,13 @@ struct MemoryPlacementTests {
         #expect(found.map { $0?.isMemoryGuessed } == [false, true, nil])
     }
 
+    @Test func `steps that differ only in a commit are similar`() {
+        let commits = ["9fceb02", "abcdeff", "0d1d7fc32e5a947fbd92ee598033d85bfc445a50", "1234567"]
+        let similar = Set(commits.map { StepName("[2/3] RUN go build -ldflags '-X main.commit=\($0)' ./a").similar })
+        #expect(similar.count == 1)
+        #expect(StepName("RUN make facade").similar != StepName("RUN make decade").similar)
+    }
+
     @Test func `a scope changes and displaces no profile of its parent or its siblings`() throws {
         let (shop, bank, name) = (try #require(CacheScope("shop")), try #require(CacheScope("bank")), StepName("make"))
         var profiles = StepProfiles()

@@ -48,13 +48,15 @@ package struct StepProfile: Hashable, Sendable {
 /// Identifies a step across builds, by hashes of its name.
 package struct StepName: Hashable, Sendable {
     /// The length of the part of a name that `similar` covers.
-    private static let charactersMax = 200
+    private static let bytesMax = 200
+    /// The length of Git's short commit IDs; this many hexadecimal digits are a number.
+    private static let commitDigitsMin = 7
 
     package let exact: UInt64
-    /// Equal for names that differ only in numbers, such as versions.
+    /// Equal for names that differ only in numbers, such as versions and commits.
     package let similar: UInt64
 
-    package init(_ name: String) { (exact, similar) = (Self.hash(name), Self.hash(Self.normalize(name))) }
+    package init(_ name: String) { (exact, similar) = (Self.hash(name.utf8), Self.hash(Self.normalize(name))) }
 
     /// The distinct hashes.
     package var hashes: [UInt64] { exact == similar ? [exact] : [exact, similar] }
@@ -62,35 +64,26 @@ package struct StepName: Hashable, Sendable {
     /// FNV-1a.
     ///
     /// A client that makes names collide confuses only the steps of its own scope.
-    private static func hash(_ name: String) -> UInt64 {
+    private static func hash(_ name: some Sequence<UInt8>) -> UInt64 {
         var hash: UInt64 = 0xcbf2_9ce4_8422_2325
-        for byte in name.utf8 { hash = (hash ^ UInt64(byte)) &* 0x100_0000_01b3 }
+        for byte in name { hash = (hash ^ UInt64(byte)) &* 0x100_0000_01b3 }
         return hash
     }
 
-    /// Removes the parts of a step's name that vary between builds: each run of digits becomes `#`, and each run of
-    /// whitespace one space.
-    private static func normalize(_ name: String) -> String {
-        // Fast path for printable ASCII, which needs no Unicode tables.
-        guard name.utf8.contains(where: { $0 < 0x20 || $0 > 0x7e }) else {
-            var bytes: [UInt8] = []
-            bytes.reserveCapacity(min(charactersMax, name.utf8.count))
-            let (blank, mark) = (UInt8(ascii: " "), UInt8(ascii: "#"))
-            for byte in name.utf8.prefix(charactersMax) {
-                let normal = (UInt8(ascii: "0")...UInt8(ascii: "9")).contains(byte) ? mark : byte
-                if normal != bytes.last ?? blank || normal != blank && normal != mark { bytes.append(normal) }
-            }
-            return String(decoding: bytes, as: UTF8.self)
+    /// Removes the parts of a step's name that vary between builds: each number becomes `#`, and each run of whitespace
+    /// one space.
+    private static func normalize(_ name: String) -> [UInt8] {
+        let (blank, mark) = (UInt8(ascii: " "), UInt8(ascii: "#"))
+        var normal: [UInt8] = []
+        var rest = name.utf8[...]
+        while let byte = rest.first, normal.count < bytesMax {
+            let digits = rest.prefix { "0123456789abcdef".utf8.contains($0) }
+            let isNumber = digits.count >= commitDigitsMin || (UInt8(ascii: "0")...UInt8(ascii: "9")).contains(byte)
+            rest = rest.dropFirst(digits.count >= commitDigitsMin ? digits.count : 1)
+            let next = isNumber ? mark : byte <= blank ? blank : byte
+            if next != normal.last ?? blank || next != blank && next != mark { normal.append(next) }
         }
-        var result = ""
-        var last: Character = " "
-        for character in name.prefix(charactersMax) {
-            let normal: Character = character.isNumber ? "#" : character.isWhitespace ? " " : character
-            if normal == last, normal == " " || normal == "#" { continue }
-            result.append(normal)
-            last = normal
-        }
-        return result
+        return normal
     }
 }
 
