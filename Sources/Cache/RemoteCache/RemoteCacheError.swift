@@ -16,6 +16,15 @@ package enum RemoteCacheError: Error, Sendable, Hashable, CustomStringConvertibl
     /// A `local` cache was requested without a client session.
     case noSession
 
+    /// Whether the same request may succeed later.
+    package var isTransient: Bool {
+        switch self {
+        case .unreachable: true
+        case .httpStatus(let status, _, _): status == 408 || status == 429 || status >= 500
+        case .missing, .digestMismatch, .malformed, .missingDescriptor, .noSession: false
+        }
+    }
+
     package var description: String {
         switch self {
         case .missing(let digest, let backend): "\(backend) has no blob \(digest); export the cache again"

@@ -143,9 +143,10 @@ import Testing
         #expect(second.stamp == first.stamp)
     }
 
-    @Test func `a cache that lacks its layers does not get those that another scope has imported`() async throws {
-        let registry = try await DockerRegistry.start()
-        defer { registry.stop() }
+    /// Exports a cache, and returns the build's outcome with the cache's documents.
+    private static func export(
+        to registry: DockerRegistry
+    ) async throws -> (Outcome, manifest: [UInt8], config: [UInt8]) {
         let first = try await Self.build(exporting: [Self.option(registry, ["mode": "max"])])
         let client = RegistryClient(configuration: RegistryConfiguration(), logger: Logger(label: "test"))
         defer { client.shutdown() }
@@ -154,6 +155,36 @@ import Testing
         let manifest = try await repository.manifest(try await repository.resolve().digest).bytes
         let config = try await repository.readBlob(
             try JSONDecoder().decode(ImageManifest.self, from: Data(manifest)).config)
+        return (first, manifest, config)
+    }
+
+    @Test(arguments: [404, 503], ["", "shop"])
+    func `a build waits once for an unavailable cache, but tries each result if blobs are missing`(
+        status: Int, scope: String
+    ) async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let (_, manifest, config) = try await Self.export(to: registry)
+        try await LoopbackHTTPServer.withHostileRegistry(manifest: manifest, blobs: [config], otherwise: status) {
+            cache in
+            try await TestCluster.with(1) { cluster in
+                var request = BuildRequest(reference: "one", session: cluster.session("one"))
+                request.identity.scope = try #require(CacheScope(scope))
+                request.cacheImports = [CacheOption(type: "registry", attributes: ["ref": cache])]
+                let (handle, screen) = (try await cluster.nodes[0].builds.beginBuild(request), Screen())
+                async let shown: Void = screen.read(handle.events())
+                _ = try await handle.readFile(handle.load(Self.definition()), path: "stamp", range: nil)
+                await handle.abandon(reason: "test")
+                await shown
+                #expect(screen.warnings.count { $0.contains("cannot load from the cache") } == (status == 404 ? 2 : 1))
+            }
+        }
+    }
+
+    @Test func `a cache that lacks its layers does not get those that another scope has imported`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let (first, manifest, config) = try await Self.export(to: registry)
         try await LoopbackHTTPServer.withHostileRegistry(manifest: manifest, blobs: [config]) { hostile in
             try await TestCluster.with(1) { cluster in
                 // The root scope uses the stored layers, but does not pass them on.

@@ -6,6 +6,7 @@ internal import Execution
 internal import ImageSource
 internal import Interfaces
 internal import OCI
+internal import Registry
 internal import RemoteCache
 internal import Solver
 internal import Synchronization
@@ -24,8 +25,16 @@ actor RemoteCacheImports {
         let found: ImportedCache
         /// The creation time of each snapshot's top layer, by the snapshot's name.
         let times: [Digest: Int64]
+        /// Fulfilled when a request to the backend has used up its retries; the build then waits for it no more.
+        let outage: Promise<Void>
 
-        init(backend: String, reader: any CacheReader, access: BlobAccess, source: RemoteSource, found: ImportedCache) {
+        var isAvailable: Bool { outage.outcome == nil }
+
+        init(
+            backend: String, reader: any CacheReader, access: BlobAccess, source: RemoteSource, found: ImportedCache,
+            outage: Promise<Void>
+        ) {
+            self.outage = outage
             self.backend = backend
             self.reader = reader
             self.access = access
@@ -39,6 +48,16 @@ actor RemoteCacheImports {
                 }
             }
             self.times = times
+        }
+
+        /// Runs requests to the backend, and notes an outage.
+        func request<Value>(_ body: () async throws -> Value) async throws -> Value {
+            do { return try await body() } catch {
+                if (error as? RegistryError)?.isTransient ?? (error as? RemoteCacheError)?.isTransient ?? false {
+                    outage.fulfil(())
+                }
+                throw error
+            }
         }
 
         /// A name for the snapshot up to each layer.
@@ -151,9 +170,9 @@ actor RemoteCacheImports {
                 for warning in target.warnings { progress.warn("checking cache imports", warning) }
                 let reader = try backends.reader(of: target)
                 let access = backends.access(to: reader, of: target, loader: loader)
-                let source = RemoteSource(cache: target, backends)
+                let (source, outage) = (RemoteSource(cache: target, backends), Promise<Void>())
                 return try await DocumentMemory.charging(memory) { try await reader.caches() }.map {
-                    Cache(backend: name, reader: reader, access: access, source: source, found: $0)
+                    Cache(backend: name, reader: reader, access: access, source: source, found: $0, outage: outage)
                 }
             }
             if found == nil { memory.end() }
@@ -307,9 +326,9 @@ actor RemoteCacheImports {
         return found
     }
 
-    /// The newest result of a record whose layers all have diff ids.
+    /// The newest result of a record whose layers all have diff ids; nil during an outage.
     private static func offer(_ record: Int, in cache: Cache) -> Offer? {
-        for result in cache.found.results(ofRecord: record) {
+        for result in cache.isAvailable ? cache.found.results(ofRecord: record) : [] {
             let layers = result.layers.compactMap { blob in blob.diffID.map { (blob, $0) } }
             guard layers.count == result.layers.count else { continue }
             let times = zip(result.layers, Cache.names(of: result.layers)).map { cache.times[$1] ?? $0.created }
@@ -358,7 +377,7 @@ actor RemoteCacheImports {
         for offer in outputs.values {
             // A scope may have to prove its access to blobs that the node has.
             let blobs = importer.scope.isRoot ? loader.missing(offer.layers) : offer.blobs
-            let found = await blobs.concurrentMap(limit: Self.checksMax) { await Self.has($0, offer.cache.reader) }
+            let found = await blobs.concurrentMap(limit: Self.checksMax) { await Self.has($0, offer.cache) }
             guard !found.contains(false) else {
                 failed.insert(id)
                 return nil
@@ -367,11 +386,14 @@ actor RemoteCacheImports {
         return try? (lazyResult(of: id), backend)
     }
 
-    private static func has(_ blob: Descriptor, _ reader: any CacheReader) async -> Bool {
+    private static func has(_ blob: Descriptor, _ cache: Cache) async -> Bool {
+        guard cache.isAvailable else { return false }
         let firstBytes = Promise<Void>()
-        try? await reader.read(blob) { _ in
-            firstBytes.fulfil(())
-            throw CancellationError()
+        try? await cache.request {
+            try await cache.reader.read(blob) { _ in
+                firstBytes.fulfil(())
+                throw CancellationError()
+            }
         }
         return firstBytes.outcome != nil
     }
@@ -393,11 +415,18 @@ actor RemoteCacheImports {
     func describe(
         _ id: VertexID, progress show: @escaping OperationContext.Progress
     ) async throws -> (result: VertexResult, backend: String)? {
-        guard let outputs = offers[id]?.values, let cache = outputs.first?.cache, !failed.contains(id) else {
-            return nil
-        }
+        guard let outputs = offers[id]?.values, let cache = outputs.first?.cache, cache.isAvailable,
+            !failed.contains(id)
+        else { return nil }
         var result = try lazyResult(of: id)
-        for offer in outputs { try await cache.access.require(layers: offer.layers, progress: show) }
+        for offer in outputs {
+            do {
+                try await cache.request { try await cache.access.require(layers: offer.layers, progress: show) }
+            } catch {
+                if !cache.isAvailable { warn(error, of: "a step", in: cache, otherwise: "the step runs instead") }
+                throw error
+            }
+        }
         // A result that needs no download is loaded, so that later builds find its record.
         guard outputs.contains(where: { !loader.missing($0.layers).isEmpty }) else { return nil }
         let lacking = await outputs.flatMap(\.blobs).concurrentMap(limit: Self.checksMax) {
@@ -416,29 +445,36 @@ actor RemoteCacheImports {
         _ id: VertexID, name: String, at node: PeerID, otherwise: String = "the step runs instead",
         progress show: @escaping OperationContext.Progress
     ) async -> (result: VertexResult, backend: String, bytes: Int64)? {
-        guard let outputs = offers[id] else { return nil }
-        var backend = ""
+        guard let outputs = offers[id], let cache = outputs.values.first?.cache else { return nil }
+        guard cache.isAvailable else {
+            failed.insert(id)
+            return nil
+        }
         var bytes: Int64 = 0
         var lineage = lineages[id] ?? Lineage()
         do {
             var chains = [LayerChain?](repeating: nil, count: (outputs.keys.max() ?? 0) + 1)
             for (output, offer) in outputs.sorted(by: { $0.key < $1.key }) {
-                backend = offer.cache.backend
                 for blob in loader.missing(offer.layers) { bytes &+= blob.size }
                 // The check whether the cache is public runs during the download.
                 async let mark = offer.cache.source.mark
-                chains[output] = try await offer.cache.access.load(offer.layers, progress: show).created(
-                    at: offer.times)
+                let chain = try await cache.request { try await cache.access.load(offer.layers, progress: show) }
+                chains[output] = chain.created(at: offer.times)
                 lineage.add(await mark.union(offer.mark))
             }
-            return (VertexResult(outputs: chains, holders: [.node(node)], lineage: lineage), backend, bytes)
+            return (VertexResult(outputs: chains, holders: [.node(node)], lineage: lineage), cache.backend, bytes)
         } catch {
             failed.insert(id)
-            guard !Task.isCancelled else { return nil }
-            progress.warn(
-                "loading the cached result of \(name)",
-                "cannot load from the cache \(backend) the result of \(name): \(error); \(otherwise)")
+            warn(error, of: name, in: cache, otherwise: otherwise)
             return nil
         }
+    }
+
+    private func warn(_ error: any Error, of name: String, in cache: Cache, otherwise: String) {
+        guard !Task.isCancelled else { return }
+        progress.warn(
+            "loading the cached result of \(name)",
+            "cannot load from the cache \(cache.backend) the result of \(name): \(error); \(otherwise)"
+                + (cache.isAvailable ? "" : ", and the build continues without this cache"))
     }
 }
