@@ -114,5 +114,6 @@ import Testing
         _ = try await credentials.keys()
         #expect(server.requests.count == (seconds == 60 ? 2 * count : count))
         try await server.stop()
+        #expect(try await credentials.keys().id == "ID", "a failed renewal leaves valid keys in use")
     }
 }

@@ -26,21 +26,29 @@ actor AWSCredentials {
         current = given.map { ($0, nil) }
     }
 
-    /// Returns valid keys, renewing them if necessary.
+    /// Returns valid keys, renewing them if necessary; if that fails, the old ones serve until they expire.
     func keys() async throws -> S3Options.Keys {
         if let current, (current.expires?.timeIntervalSinceNow ?? .infinity) > Self.renewalSeconds {
             return current.keys
         }
-        let lease: Lease
-        switch try AWSCredentialSource(environment: environment, read: Self.read) {
-        case .keys(let keys): lease = (keys, nil)
-        case .webIdentity(let file, let role, let name):
-            lease = try await assume(role, sessionName: name, token: Self.token(in: file))
-        case .container(let url): lease = try await containerKeys(at: url)
-        case .instance(let endpoint): lease = try await instanceKeys(at: endpoint)
+        do {
+            let lease = try await fetch()
+            current = lease
+            return lease.keys
+        } catch {
+            guard let current, current.expires?.timeIntervalSinceNow ?? 0 > 0 else { throw error }
+            return current.keys
         }
-        current = lease
-        return lease.keys
+    }
+
+    private func fetch() async throws -> Lease {
+        switch try AWSCredentialSource(environment: environment, read: Self.read) {
+        case .keys(let keys): (keys, nil)
+        case .webIdentity(let file, let role, let name):
+            try await assume(role, sessionName: name, token: Self.token(in: file))
+        case .container(let url): try await containerKeys(at: url)
+        case .instance(let endpoint): try await instanceKeys(at: endpoint)
+        }
     }
 
     static func read(_ path: String) -> String? { try? String(contentsOfFile: path, encoding: .utf8) }
