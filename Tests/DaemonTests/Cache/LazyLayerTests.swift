@@ -128,6 +128,19 @@ import Testing
         }
     }
 
+    @Test func `a cluster stays warm when the imported cache is removed`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let (pushed, definition) = (try await Self.seed(registry), try Self.definition(path: "/base"))
+        try await TestCluster.with(2) { cluster in
+            _ = try await Self.push(definition, as: pushed.host + "/app:first", in: cluster) {
+                $0.cacheImports = [pushed.cache]
+            }
+            _ = try await Self.push(definition, as: pushed.host + "/app:again", in: cluster)
+            #expect(await cluster.executed() == 0)
+        }
+    }
+
     /// As in BuildKit v0.33, a build that shares the result needs no `--cache-from` of its own.
     @Test func `a lazy hit is loaded after the build that imported it has ended`() async throws {
         let registry = try await DockerRegistry.start()

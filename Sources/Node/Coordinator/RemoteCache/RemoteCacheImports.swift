@@ -1,5 +1,6 @@
 internal import Admission
 internal import CacheMap
+internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import Execution
@@ -108,6 +109,8 @@ actor RemoteCacheImports {
     private let invalidations: Invalidations
     private let importer: BuildIdentity
     private let progress: BuildProgress
+    /// Whether hits are always loaded, because this cluster's cache outlasts the job and may be replacing these.
+    private let storesHits: Bool
     /// The caches of all backends, once they were read.
     private let caches = Promise<[Cache]>()
     private var offers: [VertexID: [Int: Offer]] = [:]
@@ -136,6 +139,8 @@ actor RemoteCacheImports {
         (loader, fetcher, invalidations) = (node.exports.runner.loader, node.fetcher, node.solver.records.invalidations)
         progress = build.progress
         importer = build.request.identity
+        let isLasting = node.solver.records.bucket != nil || !node.dialer.livePeerIDs.isEmpty
+        storesHits = isLasting && build.request.cacheExports.isEmpty
     }
 
     /// The vertices whose inputs need not be matched again while they have these keys.
@@ -416,7 +421,7 @@ actor RemoteCacheImports {
         _ id: VertexID, progress show: @escaping OperationContext.Progress
     ) async throws -> (result: VertexResult, backend: String)? {
         guard let outputs = offers[id]?.values, let cache = outputs.first?.cache, cache.isAvailable,
-            !failed.contains(id)
+            !failed.contains(id), !storesHits
         else { return nil }
         var result = try lazyResult(of: id)
         for offer in outputs {
