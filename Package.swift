@@ -252,8 +252,8 @@ let package = Package(
         target(
             "History", in: "Sources/Services",
             [
-                "Admission", "Authorization", "Cluster", "ClusterModel", "ContentStore", "Files", "Gossip",
-                "Interfaces", "OCI", "Tasks", logging, protobuf,
+                "Admission", "Authorization", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "Files",
+                "Gossip", "Interfaces", "OCI", "Tasks", logging, protobuf,
             ]),
         target(
             "Login", in: "Sources/Services",
@@ -380,7 +380,13 @@ let package = Package(
         target("ArchiveFixtures", in: "Tests", ["Archive", "CDeflate", "CZstd", "Snapshots", "Transfer"]),
         tests("ArchiveTests", ["Archive", "ArchiveFixtures", "ClusterModel", "OCI", "Transfer"]),
         tests("AuthorizationTests", ["Authorization", "ClusterModel"]),
-        tests("BucketTests", ["Bucket", "ClusterCache", "ClusterModel", "OCI"]),
+        tests(
+            "BucketTests",
+            [
+                "Authorization", "Bucket", "CacheMap", "ClusterCache", "ClusterModel", "ImageCatalog", "Interfaces",
+                "OCI",
+                "Snapshots",
+            ]),
         tests("BuildSimulationTests", ["BuildSimulation", "SeedFixtures", "Simulation"]),
         tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "SeedFixtures", "Simulation"]),
         tests("CacheMissTests", ["CacheMiss", "LLB", "OCI", "Transfer", protobuf]),

@@ -231,3 +231,20 @@ tests:
             exp_annotations:
               summary: The condition bucket-denied is set on 2 of the nodes.
               runbook_url: docs/how-to/operate/monitor.md#peerbuildbucketproblem
+
+  - name: A table fills up
+    interval: 1m
+    input_series:
+      - {series: 'peerbuild_table_entries{job="peerbuild", instance="a", table="saved-images"}', values: 27000x60}
+      - {series: 'peerbuild_table_limit_entries{job="peerbuild", instance="a", table="saved-images"}', values: 30000x60}
+      - {series: 'peerbuild_table_entries{job="peerbuild", instance="a", table="members"}', values: 3x60}
+      - {series: 'peerbuild_table_limit_entries{job="peerbuild", instance="a", table="members"}', values: 16384x60}
+    alert_rule_test:
+      - {alertname: PeerBuildTableNearLimit, eval_time: 59m}
+      - alertname: PeerBuildTableNearLimit
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {job: peerbuild, severity: warning, table: saved-images}
+            exp_annotations:
+              summary: The table saved-images has 90% of its limit.
+              runbook_url: docs/how-to/operate/monitor.md#peerbuildtablenearlimit

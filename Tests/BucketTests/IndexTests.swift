@@ -16,6 +16,10 @@ private func result(_ number: Int, bytes: Int64 = 100, used: Int64 = 0, scope: C
     return [record, layer]
 }
 
+func testKey(_ letter: String) throws -> BucketKey {
+    try BucketKey(String(repeating: letter, count: 42) + "A=", place: "test")
+}
+
 @Suite struct IndexTests {
     /// Writers with old views add records, remove them and merge files, and are killed between any two requests.
     @Test(arguments: UInt64(0)..<100) func `a new node never uses a record without its removal`(_ seed: UInt64) {
@@ -49,16 +53,17 @@ private func result(_ number: Int, bytes: Int64 = 100, used: Int64 = 0, scope: C
                 written.insert(result(step)[0].key)
             case 2:
                 guard
-                    let key = view.items.keys.filter({ $0.kind == .record && !removed.contains($0) }).min(by: {
+                    let key = view.recent.items.keys.filter({ $0.kind == .record && !removed.contains($0) }).min(by: {
                         $0.name < $1.name
                     })
                 else { break }
-                write(view.items[key] ?? [], .removals, &view)
+                write(view.recent.items[key] ?? [], .removals, &view)
                 write([], .items, &view)
                 removed.insert(key)
             case 3:
                 write(
-                    view.items.values.flatMap(\.self), .base, &view, replacing: view.names(.items) + view.names(.base))
+                    view.recent.items.values.flatMap(\.self), .base, &view,
+                    replacing: view.names(.items) + view.names(.base))
             case 4: write(removals(view), .removals, &view, replacing: view.names(.removals))
             case 5:
                 if losesFiles, let name = view.names(.removals).first { bucket[name] = nil }
@@ -70,23 +75,29 @@ private func result(_ number: Int, bytes: Int64 = 100, used: Int64 = 0, scope: C
             views[writer] = view
             var new = BucketIndex()
             refresh(&new)
-            #expect(removed.intersection(new.items.keys).isSubset(of: removals(new).map(\.key)), "step \(step)")
-            #expect(losesFiles || new.lost.isEmpty && written.isSubset(of: new.items.keys), "step \(step)")
+            #expect(removed.intersection(new.recent.items.keys).isSubset(of: removals(new).map(\.key)), "step \(step)")
+            #expect(losesFiles || new.lost.isEmpty && written.isSubset(of: new.recent.items.keys), "step \(step)")
         }
     }
 
-    private func kept(_ items: [BucketItem], bytes: Int64 = .max, usedSince: Int64 = 0) -> Set<UInt64> {
-        var index = BucketIndex()
-        for item in items { index.insert(item) }
-        return RetentionPlan(index, .init(bytes: bytes, usedSince: usedSince), at: 10_000, isUntrusted: { !$0.isRoot })
-            .packs
+    private func kept(
+        _ items: [BucketItem], bytes: Int64 = .max, usedSince: Int64 = 0, lost: UInt64? = nil
+    ) -> Set<UInt64> {
+        var plan = RetentionPlan(at: 10_000)
+        let parts = [true, false].map { isContent in BucketView(items.filter { $0.key.isContent == isContent }) }
+        for part in parts { plan.add(part, isIntact: { $0.id != lost }) }
+        plan.decide(.init(bytes: bytes, usedSince: usedSince), isUntrusted: { !$0.isRoot })
+        let view = BucketView(parts.flatMap(plan.kept))
+        #expect(view.items.values.joined().allSatisfy { view.has($0, slack: 1) })
+        #expect(Set(view.items.values.joined().flatMap(\.packs).map(\.id)) == plan.packs)
+        return plan.packs
     }
 
     @Test func `the limits apply by last use`() {
         let items = (1...4).flatMap { result($0, used: Int64($0)) } + result(1, used: 5)
         #expect(kept(items, bytes: 250) == [1, 4])
         #expect(kept(items, usedSince: 3) == [1, 3, 4])
-        #expect(kept(items + [.lost(pack: 4, at: 0)], bytes: 250) == [1, 3])
+        #expect(kept(items, bytes: 250, lost: 4) == [1, 3])
     }
 
     @Test func `a layer stays with its last record, and a saved image whatever its age`() {
@@ -101,12 +112,10 @@ private func result(_ number: Int, bytes: Int64 = 100, used: Int64 = 0, scope: C
         #expect(kept(result(1) + (2...9).flatMap { result($0, used: Int64($0), scope: scope) }, bytes: 400) == [1, 9])
     }
 
-    private func key(_ letter: String) throws -> BucketKey {
-        try BucketKey(String(repeating: letter, count: 42) + "A=", place: "test")
-    }
-
     @Test func `a file is refused after any change, under another name and with another key`() throws {
-        let (key, other, name) = (try key("A"), try key("B"), IndexFile.Name(fingerprint: "0", id: 1, kind: .items))
+        let (key, other, name) = (
+            try testKey("A"), try testKey("B"), IndexFile.Name(fingerprint: "0", id: 1, kind: .items)
+        )
         let file = IndexFile(created: 1, requires: [2], replaces: [3], lost: [4: 5], items: result(1))
         let sealed = try file.sealed(as: name, with: key)
         #expect(try IndexFile(opening: sealed, named: name, with: key) == file)
@@ -126,7 +135,7 @@ private func result(_ number: Int, bytes: Int64 = 100, used: Int64 = 0, scope: C
     @Test(arguments: [false, true]) func `a read-only key decrypts its scope and the ancestors, without secrets`(
         _ isPrivate: Bool
     ) throws {
-        let (master, name) = (try key("A"), IndexFile.Name(fingerprint: "0", id: 1, kind: .items))
+        let (master, name) = (try testKey("A"), IndexFile.Name(fingerprint: "0", id: 1, kind: .items))
         let scopes = ["", "shop", "shop/pr-1", "bank"].compactMap { CacheScope($0) }
         let levels: [BucketItem.Access.Level] = [.shared, .privateSources, .secret]
         let items = scopes.flatMap { scope in

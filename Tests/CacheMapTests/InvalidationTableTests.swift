@@ -82,6 +82,38 @@ import Testing
         #expect(table.merge(flood).isEmpty)
     }
 
+    @Test func `cluster-local entries expire by age and number, and never invalidate other steps`() throws {
+        var flood = try Self.entries(1...500, in: "shop/main")
+        var others = try Self.entries(1...2, in: "bank")
+        for index in flood.indices { flood[index].isClusterLocal = true }
+        others[0].isClusterLocal = true
+        var table = InvalidationTable(capacity: 1_024)
+        _ = table.merge(flood + others)
+        for (now, left) in [(600, flood.suffix(12) + others), (600 + InvalidationTable.localLifetime, [others[1]])] {
+            #expect(table.neededHorizons.isEmpty)
+            _ = table.merge(table.neededExpiries(at: now))
+            table.remove(table.superseded)
+            #expect(
+                (flood + others).filter { table[$0.key] != nil } == Array(left) && table.entries.count == left.count + 1
+            )
+            #expect(table.merge(flood + others).isEmpty)
+            #expect(table.isValid(Self.lineage((999, 0, 7)), in: flood[0].scope))
+        }
+    }
+
+    @Test func `only the first refreshed step of a chain needs a lasting entry`() {
+        var (table, first) = (InvalidationTable(), Self.entry(1, 50))
+        let chain = Self.lineage((1, 50, 7), (2, 50, 8))
+        first.isClusterLocal = true
+        _ = table.merge([first])
+        #expect(table.needsLastingEntry(for: Self.key(2), chain, in: .root) == nil)
+        _ = table.merge([Self.entry(1, 50)])
+        #expect(table.needsLastingEntry(for: Self.key(2), chain, in: .root) == false)
+        #expect(table.needsLastingEntry(for: Self.key(2), Self.lineage((1, 50, 7), (2, 60, 8)), in: .root) == nil)
+        _ = table.merge([Self.entry(2, 40)])
+        #expect(table.needsLastingEntry(for: Self.key(2), chain, in: .root) == true)
+    }
+
     @Test func `a horizon spares runs that began after it, and markers`() {
         var table = InvalidationTable()
         _ = table.merge([.horizon(100, of: .root)])

@@ -46,7 +46,7 @@ extension EndToEnd {
                     ),
                     ("bucket-denied", ["AWS_SECRET_ACCESS_KEY": "expired"]), ("bucket-newer-format", [:]),
                 ] {
-                    if environment.isEmpty { try await bucket.write([0], to: "index/2-later") }
+                    if environment.isEmpty { try await bucket.write([0], to: "index/3-later") }
                     let (before, node) = (
                         try await bucket.objects(), try await bucket.cluster(environment: environment)["a"]
                     )

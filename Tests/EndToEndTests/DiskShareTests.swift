@@ -13,7 +13,9 @@ extension EndToEnd {
             let repository = try await ServedRepository.start()
             try repository.commit(["huge": String(repeating: "x", count: 30_000_000)])
             try await withWorkspace { workspace in
-                let table = try workspace.write("[scope.\"shop/main/pr-*\"]\nallow-loopback = true\n", to: "c.toml")
+                // Without a configured limit, they would borrow the free space of the disk.
+                let table = try workspace.write(
+                    "[scope.\"shop/main/pr-*\"]\nallow-loopback = true\nmax-used-space = \"20MB\"\n", to: "c.toml")
                 let cluster = try await TestCluster.start(
                     ["a"], in: workspace, more: ["--cache-max", "80MB", "--config", table])
                 func build(_ context: String, in scope: String, _ flags: [String] = []) async throws -> String {

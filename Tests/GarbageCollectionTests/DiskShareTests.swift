@@ -122,6 +122,29 @@ struct DiskShareTests {
         #expect(ledger.charge(0, limits) != nil)
     }
 
+    @Test func `a pull request borrows free space without a cost to others, and only while it is free`() {
+        var ledger = DiskLedger()
+        func scan(_ records: [CacheUsage]) { ledger.record(DiskLedger.Scan(Self.report(records), now: Self.now)) }
+        func fits(_ bytes: Int64, _ path: String) -> Bool {
+            let (shares, borrower) = (
+                Self.limits(of: path, in: ledger), DiskLedger.borrower(of: Self.owner(path).scope, Self.policies)
+            )
+            ledger.lend(to: borrower, shares)
+            defer { ledger.release(bytes, shares) }
+            return ledger.charge(bytes, ledger.current(shares, of: borrower)) == nil
+        }
+        let (main, borrowed) = (
+            Self.entries(100, of: "shop/main", used: 0), Self.entries(700, of: "shop/main/pr-1", used: 0, inUse: true)
+        )
+        scan(main)
+        #expect(fits(7_000, "shop/main/pr-1"))
+        scan(main + borrowed)
+        #expect(ledger.hasLoans && ledger.overLoan.isEmpty && fits(0, "shop/main/pr-1"))
+        #expect(fits(250, "bank/main/pr-1") && !fits(251, "bank/main/pr-1"))
+        scan(main + borrowed + Self.entries(1, of: "bank", used: 0))
+        #expect(ledger.overLoan.map(\.path) == ["shop/main/pr-1"] && !fits(0, "shop/main/pr-1"))
+    }
+
     @Test func `a team's builds leave other teams their cache, up to half of the disk`() {
         for (entries, limit) in [(0, 8_000), (100, 7_000), (700, 4_000)] as [(Int, Int64)] {
             var ledger = DiskLedger()

@@ -100,7 +100,7 @@ struct SavedImageTableTests {
         #expect(try Self.tagged(Self.table([main, pull]), for: "main/pr", secrets) == [main])
     }
 
-    @Test func `the quota counts shared blobs once, and evicts only old untagged images of the saving scope`() throws {
+    @Test func `the quota counts shared blobs once, and evicts old images that have lost their tag first`() throws {
         let images = [
             try Self.image(1, 9), try Self.image(2, 9), try Self.image(3, tag: nil), try Self.image(4, scope: "a"),
             try Self.image(5, scope: "a"),
@@ -113,7 +113,22 @@ struct SavedImageTableTests {
         #expect(try evicted(quota: 700, at: 0).isEmpty)
         #expect(try evicted(quota: 600, at: 3_600) == [images[0].root])
         #expect(throws: SavedImageLimitError.quota(.root, limit: 600, excess: 100)) { try evicted(quota: 600, at: 9) }
-        #expect(throws: SavedImageLimitError.self) { try evicted(quota: 500, at: 3_600) }
+        #expect(try evicted(quota: 500, at: 3_600) == [images[0].root, images[1].root])
+        // Team a has less than the root scope, until that has only the new image.
+        #expect(throws: SavedImageLimitError.self) { try evicted(quota: 300, at: 3_600) }
+    }
+
+    @Test func `a full quota evicts from the largest team, and a pull request only from others of its team`() throws {
+        let scopes = ["a", "a", "a", "a", "a", "a/pr-1", "b", "b"]
+        let images = try scopes.enumerated().map { try Self.image(UInt8($0), tag: "\($0)", scope: $1) }
+        func evicted(by scope: String) throws -> [SavedImage] {
+            let keys = try Self.table(images).evictions(
+                toSave: [Self.image(99, tag: "new", scope: scope)], quota: 800, ScopePolicies(), at: 3_600
+            ).map(\.key)
+            return images.filter { keys.contains(SavedImageEntry.Key($0)) }
+        }
+        #expect(try ["a", "b", "c", "a/pr-2"].flatMap(evicted) == [images[0], images[0], images[0], images[5]])
+        #expect(throws: SavedImageLimitError.self) { try evicted(by: "b/pr-1") }
     }
 
     @Test(arguments: ["a/b", "a/pr-1"]) func `a scope cannot escape its quota through a child scope`(
@@ -139,13 +154,28 @@ struct SavedImageTableTests {
         func save(_ image: SavedImage, in table: SavedImageTable) throws {
             _ = try table.evictions(toSave: [image], quota: 100_000, policies, at: 0)
         }
-        try save(images[300], in: Self.table(Array(images[..<99])))
-        var table = Self.table(Array(images[..<100]))
-        #expect(throws: SavedImageLimitError.images(scope)) { try save(images[300], in: table) }
-        table = Self.table(Array(images[..<300]))
+        try save(images[300], in: Self.table(Array(images[..<299])))
+        var table = Self.table(Array(images[..<300]))
         table.merge(table.tombstones(for: images, at: 0))
         #expect(throws: SavedImageLimitError.entries(scope)) { try save(images[300], in: table) }
         try save(try Self.image(1, scope: "b"), in: table)
+    }
+
+    @Test func `a team that saves twice as much as the table holds gets a shorter time to live, and no other does`()
+        throws
+    {
+        let (policies, week) = (ScopePolicies(), Int64(7 * 86_400))
+        let (large, small) = (try #require(CacheScope("a")), try #require(CacheScope("b")))
+        var table = Self.table([try Self.image(1, scope: "b", expires: .max)])
+        for now in stride(from: 0, to: 12 * 86_400, by: 3_600) as StrideTo<Int64> {
+            table.remove(table.expired(at: now))
+            let expires = now + table.lifetime(in: large, ttl: week, policies, capacity: 500)
+            let images = try (0..<6).map { try Self.image(1, tag: "\(now)-\($0)", scope: "a", expires: expires) }
+            table.merge(images.map { SavedImageEntry($0, stamp: now, writer: Self.nodes[0]) })
+            #expect(table.count <= 500)
+        }
+        #expect(table.lifetime(in: large, ttl: week, policies, capacity: 500) < week)
+        #expect(table.lifetime(in: small, ttl: week, policies, capacity: 500) == week)
     }
 
     @Test(arguments: 0..<4) func `the node with the repository's earlier layers is preferred`(keeper: Int) throws {

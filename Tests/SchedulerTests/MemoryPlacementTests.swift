@@ -50,6 +50,11 @@ struct MemoryPlacementTests {
         #expect(StepName("RUN make facade").similar != StepName("RUN make decade").similar)
     }
 
+    @Test func `a step waits for no larger node if a project with the same command has needed far less`() {
+        let (mixed, large) = (MemoryNeed(Self.profile(peaks: 10, 800, 800)), MemoryNeed(Self.profile(peaks: 700, 800)))
+        #expect(mixed.requiredBytes < 40 && mixed.preferredBytes == 900 && large.requiredBytes == 800)
+    }
+
     @Test func `a scope changes and displaces no profile of its parent or its siblings`() throws {
         let (shop, bank, name) = (try #require(CacheScope("shop")), try #require(CacheScope("bank")), StepName("make"))
         var profiles = StepProfiles()

@@ -12,7 +12,11 @@ extension FuzzTargets {
         var item = BucketItem(.init(.mount, Digest.of([1])), access: .init(.root, .secret), value: [1, 2], at: 3)
         (item.contents, item.writers) = ([.init(.layer, Digest.of([2]))], [PeerID(rawValue: 4): 5])
         var file = try IndexFile(decoding: zeros(11)) { $1 }
-        file.items = [item]
+        // The directory of a table with two blocks, and its Bloom filter.
+        let table = [(BucketItem.Access.Level.shared, [1] + zeros(32) + [7, 9]), (.secret, [5, 255])].map {
+            BucketItem(.init(.table, Digest.of([])), access: .init(.root, $0), value: $1, at: 0)
+        }
+        file.items = [item] + table
         let key = try BucketKey(String(repeating: "A", count: 43) + "=", place: "").readOnly(
             for: .root, includesPrivateSources: true)
         let listing = """

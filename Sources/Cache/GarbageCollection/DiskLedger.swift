@@ -6,6 +6,9 @@ package import Interfaces
 ///
 /// Only a scan finds what is in use. Between scans, all new data may be, so the ledger asks for a scan when that would
 /// exceed a limit. Work fails on what is certain: running writes, or the result of the last scan.
+///
+/// An untrusted scope without a configured limit is a *borrower*: it may exceed its share by the space that nothing else
+/// uses. That does not count against the limits that it shares with others, and ends when a scan finds less space.
 package struct DiskLedger: Sendable {
     package typealias Limits = [DiskOwner: Int64]
 
@@ -27,6 +30,10 @@ package struct DiskLedger: Sendable {
     private var teamBytes: [CacheScope: Int64] = [:]
     /// The space that other programs left at the last scan; nil before the first one.
     private var share: Int64?
+    /// The space that trusted data left at the last scan; nil before the first one.
+    private var lendable: Int64?
+    /// The share of each borrower that has an entry in `uses`.
+    private var borrowers: [DiskOwner: Int64] = [:]
     /// Whether some work may be over a limit.
     package private(set) var needsScan = false
 
@@ -46,6 +53,42 @@ package struct DiskLedger: Sendable {
             limits[team] = usable - min(others, usable / 2)
         }
         return limits
+    }
+
+    /// Returns the owner for which a scope's builds may borrow space; nil if they may not.
+    package static func borrower(of scope: CacheScope, _ policies: ScopePolicies) -> DiskOwner? {
+        guard policies.applying(to: scope).allSatisfy({ $0.policy.bytesMax == nil }) else { return nil }
+        return policies.untrustedAncestor(of: scope).map { DiskOwner($0, isUntrusted: true) }
+    }
+
+    /// Returns the limits that apply now, which include the loans.
+    package func current(_ limits: Limits, of borrower: DiskOwner?) -> Limits {
+        var current = limits
+        var loans = borrowers.map { ($0.key, inUse(by: $0.key) - $0.value) }.filter { $0.0 != borrower }
+        if let borrower, let share = limits[borrower] { loans.append((borrower, available(to: borrower) - share)) }
+        for (debtor, bytes) in loans where bytes > 0 {
+            for owner in limits.keys where owner.isUntrusted && owner.contains(debtor) { current[owner]? += bytes }
+        }
+        return current
+    }
+
+    private func inUse(by owner: DiskOwner) -> Int64 { uses[owner].map { max($0.measured, $0.running) } ?? 0 }
+
+    private func available(to borrower: DiskOwner) -> Int64 {
+        (lendable ?? 0) - max(0, inUse(by: DiskOwner(.root, isUntrusted: true)) - inUse(by: borrower))
+    }
+
+    /// Notes that the work of a borrower, which has these limits without loans, is about to write.
+    package mutating func lend(to borrower: DiskOwner?, _ limits: Limits) {
+        if let borrower { borrowers[borrower] = limits[borrower] }
+    }
+
+    /// Whether the last scan found a borrower above its share.
+    package var hasLoans: Bool { borrowers.contains { uses[$0.key]?.measured ?? 0 > $0.value } }
+
+    /// The borrowers that used more at the last scan than is available to them.
+    package var overLoan: Set<CacheScope> {
+        Set(borrowers.filter { uses[$0.key]?.measured ?? 0 > max($0.value, available(to: $0.key)) }.keys.map(\.scope))
     }
 
     /// Whether only a scan can tell if the work with these limits is within them.
@@ -87,6 +130,9 @@ package struct DiskLedger: Sendable {
     /// Records the result of a scan.
     package mutating func record(_ scan: Scan) {
         (share, teamBytes) = (scan.share, scan.teamBytes)
+        // The report does not have the running writes that have reduced the free space.
+        lendable = scan.lendable + (uses[DiskOwner(.root, isUntrusted: true)]?.running ?? 0)
+        defer { borrowers = borrowers.filter { [uses] in uses[$0.key] != nil } }
         for owner in Set(uses.keys).union(scan.inUse.keys) {
             let found = scan.inUse[owner] ?? (0, 0)
             var use = uses[owner] ?? Use()
@@ -105,12 +151,17 @@ package struct DiskLedger: Sendable {
         private static let trustedAgeMax: Int64 = 3_600_000_000_000
 
         fileprivate let share: Int64
+        fileprivate let lendable: Int64
         fileprivate var teamBytes: [CacheScope: Int64] = [:]
         fileprivate var inUse: [DiskOwner: (immutable: Int64, mutable: Int64)] = [:]
 
-        /// `now` is in nanoseconds since 1970.
-        package init(_ report: DiskUsageReport, now: Int64) {
+        /// `now` is in nanoseconds since 1970; `limits` tell how much of the disk has to stay free.
+        package init(_ report: DiskUsageReport, _ limits: DiskLimits = DiskLimits(), now: Int64) {
             share = report.records.reduce(report.freeBytes) { $0 + $1.size }
+            let kept = max(
+                limits.freeSpaceTarget(on: report.diskBytes, share: share),
+                share - DiskLimits.usableBytes(on: report.diskBytes, share: share))
+            lendable = report.records.reduce(report.freeBytes - kept) { $0 + ($1.isUntrusted ? $1.size : 0) }
             for entry in report.records where entry.owner != .root {
                 if !entry.isUntrusted { teamBytes[entry.owner.team.scope, default: 0] += entry.size }
                 let counts = entry.isUsedByBuilds && (entry.isUntrusted || now - entry.created <= Self.trustedAgeMax)

@@ -8,12 +8,10 @@ internal import OCI
 ///
 /// Each node checks them against its own table, so concurrent saves at different nodes may exceed them.
 extension SavedImageTable {
-    /// The most live entries; every node has them in memory.
-    package static let imagesMax = 10_000
     /// The most blobs of one image, whose entry must fit into one message.
     package static let blobsPerImageMax = 2_048
     /// The most blobs of all live entries, with repetitions; each takes about 200 bytes of memory.
-    static let referencesMax = 500_000
+    static let referencesMax = StateLimit.savedImageBlobs.capacity
     /// The smallest share of these limits that a scope with a quota gets.
     static let shareMin = 0.01
     /// The seconds after its save during which an image is not evicted, because a pipeline may still pull its digest.
@@ -38,7 +36,9 @@ extension SavedImageTable {
 
     /// Returns the tombstones that make room for images of one scope.
     ///
-    /// Only images of that scope are evicted, only if they have lost their tag, and the oldest first. A scope
+    /// They come from the team that uses the most, or else from the scope's own; an untrusted scope evicts only those
+    /// of its team's untrusted scopes. Untagged images go first, and then the oldest. The newest image of a trusted
+    /// scope's repository stays. A scope
     /// with a quota gets the same share of the other limits, because further tags of an image cost no bytes. The
     /// images of untrusted scopes do not count against trusted ones, except toward the cluster's quota.
     ///
@@ -47,13 +47,14 @@ extension SavedImageTable {
         toSave images: [SavedImage], quota: Int64, _ policies: ScopePolicies, at now: Int64
     ) throws(SavedImageLimitError) -> [SavedImageEntry] {
         guard let scope = images.first?.scope else { return [] }
-        let owners = Set(entries.map(\.image.scope) + [scope]).map(policies.owner)
+        let owners = Dictionary(
+            uniqueKeysWithValues: Set(entries.map(\.image.scope) + [scope]).map { ($0, policies.owner(of: $0)) })
         let limits = policies.limits(of: scope, \.savedImageQuota, within: quota).sorted { $0.key.scope > $1.key.scope }
         var usages = limits.map { owner, limit in
             let share = min(1, max(Self.shareMin, Double(limit) / Double(max(1, quota))))
             return Usage(
                 scope: owner.scope, limit: limit, share: owner == .root ? 1 : share,
-                members: Set(owners.filter(owner.contains).map(\.scope)))
+                members: Set(owners.values.filter(owner.contains).map(\.scope)))
         }
         // A team that has used up its quota must gain nothing by narrowing its scope to an untrusted name.
         for (limited, policy) in policies.applying(to: scope) where policies.isUntrusted(scope) {
@@ -61,7 +62,7 @@ extension SavedImageTable {
         }
         usages.append(Usage(scope: .root, limit: quota))
         func tally(_ image: SavedImage, _ change: Int) {
-            for index in usages.indices { usages[index].count(image, change) }
+            for index in usages.indices { usages[index].count(image, change, of: owners[image.scope]?.team ?? .root) }
         }
         func error(_ error: SavedImageLimitError, of usage: Usage) -> SavedImageLimitError {
             let isOfOthers = usage.members != nil && policies.isUntrusted(scope) && !policies.isUntrusted(usage.scope)
@@ -71,17 +72,21 @@ extension SavedImageTable {
         let others = live(at: now).filter { !keys.contains($0.entry.key) }
         for image in images + others.map(\.image) { tally(image, 1) }
 
-        var evictable = others.filter { entry, image in
-            guard image.scope == scope, let tag = entry.image.tag, image.created + Self.evictionAgeMin <= now else {
-                return false
-            }
-            return image.tag == nil || images.contains { $0.repository == image.repository && $0.tag == tag }
-        }
+        var evictable = Self.evictionOrder(of: others, toSave: images, policies, at: now)
         var tombstones: [SavedImageEntry] = []
+        let own = policies.owner(of: scope).team
         while true {
             let full = usages.first { $0.bytes > $0.limit }
-            guard let exceeded = full ?? usages.first(where: \.hasTooManyImages) else { break }
-            guard let (entry, image) = evictable.popLast() else {
+            guard let exceeded = full ?? usages.first(where: \.hasTooManyBlobs) else { break }
+            let share = { (team: DiskOwner) in exceeded.share(of: team, inBytes: full != nil) }
+            let teams = evictable.filter { team, images in
+                (team == own || !own.isUntrusted && share(team) > share(own))
+                    && images.contains { exceeded.contains($0.image) }
+            }
+            guard let team = teams.keys.max(by: { (share($0), $0.scope) < (share($1), $1.scope) }),
+                let index = evictable[team]?.lastIndex(where: { exceeded.contains($0.image) }),
+                let (entry, image) = evictable[team]?.remove(at: index)
+            else {
                 throw full.map { error(.quota($0.scope, limit: $0.limit, excess: $0.bytes - $0.limit), of: $0) }
                     ?? error(.images(exceeded.scope), of: exceeded)
             }
@@ -91,11 +96,47 @@ extension SavedImageTable {
         // The rest is a reserve for concurrent saves, without which tables could not converge.
         for usage in usages {
             let stored = entries.count { usage.contains($0.image) }
-            guard usage.allows(stored + images.count, of: Self.entriesMax * 3 / 4) else {
+            guard usage.allows(stored + images.count, of: StateLimit.savedImages.capacity) else {
                 throw error(.entries(usage.scope), of: usage)
             }
         }
         return tombstones
+    }
+
+    /// Returns the seconds for which a scope's new image is kept: `ttl`, or less if the table is filling up.
+    ///
+    /// An eviction frees no entry, because its tombstone lasts. So in the last quarter of the table, the images of the
+    /// teams with at least an equal part of it expire earlier: each eighth of that quarter halves their time, down to an hour.
+    package func lifetime(
+        in scope: CacheScope, ttl: Int64, _ policies: ScopePolicies, capacity: Int = StateLimit.savedImages.capacity
+    ) -> Int64 {
+        let (reserve, free) = (capacity / 4, capacity - count)
+        guard free < reserve else { return ttl }
+        let scopes = Dictionary(entries.map { ($0.image.scope, 1) }, uniquingKeysWith: +)
+        let teams = Dictionary(scopes.map { (policies.owner(of: $0).team, $1) }, uniquingKeysWith: +)
+        guard teams[policies.owner(of: scope).team, default: 0] * teams.count >= count else { return ttl }
+        return min(ttl, max(Self.evictionAgeMin, ttl >> (1 + 8 * (reserve - free) / reserve)))
+    }
+
+    /// Returns the images that a save may evict, by team, with the first to go last; `others` are sorted newest first.
+    private static func evictionOrder(
+        of others: [Resolved], toSave images: [SavedImage], _ policies: ScopePolicies, at now: Int64
+    ) -> [DiskOwner: [Resolved]] {
+        func isReplaced(_ image: SavedImage) -> Bool {
+            image.tag == nil
+                || images.contains { ($0.scope, $0.repository, $0.tag) == (image.scope, image.repository, image.tag) }
+        }
+        var repositories = Set(images.map { "\($0.scope) \($0.repository)" })
+        let old = others.filter { _, image in
+            let isNewest = repositories.insert("\(image.scope) \(image.repository)").inserted
+            return image.created + evictionAgeMin <= now && (!isNewest || policies.isUntrusted(image.scope))
+        }
+        // One that was saved without a tag is pulled by its digest, and so counts like a tagged one.
+        let (replaced, rest) = (
+            old.filter { $0.entry.image.tag != nil && isReplaced($0.image) },
+            old.filter { $0.entry.image.tag == nil || !isReplaced($0.image) }
+        )
+        return Dictionary(grouping: rest + replaced) { policies.owner(of: $0.image.scope).team }
     }
 
     /// The images and distinct blobs of a scope and its descendants.
@@ -105,24 +146,28 @@ extension SavedImageTable {
         private(set) var bytes: Int64 = 0
         /// The scopes whose images count; nil for `scope` and all its descendants.
         let members: Set<CacheScope>?
-        private let share: Double
-        private var images = 0
+        private let fraction: Double
+        /// The bytes and blobs of each team's images, with repetitions.
+        private var teams: [DiskOwner: SIMD2<Int64>] = [:]
         private var blobs = 0
         private var references: [Digest: Int] = [:]
 
         init(scope: CacheScope, limit: Int64, share: Double = 1, members: Set<CacheScope>? = nil) {
-            (self.scope, self.limit, self.share, self.members) = (scope, limit, share, members)
+            (self.scope, self.limit, fraction, self.members) = (scope, limit, share, members)
         }
 
         func contains(_ image: SavedImage) -> Bool { members?.contains(image.scope) ?? scope.contains(image.scope) }
 
-        var hasTooManyImages: Bool { !allows(images, of: imagesMax) || !allows(blobs, of: referencesMax) }
+        var hasTooManyBlobs: Bool { !allows(blobs, of: referencesMax) }
 
-        func allows(_ count: Int, of total: Int) -> Bool { count <= Int((share * Double(total)).rounded()) }
+        func share(of team: DiskOwner, inBytes: Bool) -> Int64 { teams[team]?[inBytes ? 0 : 1] ?? 0 }
 
-        mutating func count(_ image: SavedImage, _ change: Int) {
+        func allows(_ count: Int, of total: Int) -> Bool { count <= Int((fraction * Double(total)).rounded()) }
+
+        mutating func count(_ image: SavedImage, _ change: Int, of team: DiskOwner = .root) {
             guard contains(image) else { return }
-            images += change
+            teams[team, default: .zero] &+=
+                Int64(change) &* SIMD2(image.blobs.reduce(0) { $0 &+ $1.size }, Int64(image.blobs.count))
             blobs += change * image.blobs.count
             for blob in image.blobs {
                 let before = references[blob.digest] ?? 0

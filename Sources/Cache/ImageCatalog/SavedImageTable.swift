@@ -9,7 +9,7 @@ package import OCI
 /// was removed. Older entries of the tag remain as untagged images. `now` is always a Unix time in seconds.
 package struct SavedImageTable: Sendable {
     /// The most entries, with tombstones; every node has them in memory.
-    package static let entriesMax = 40_000
+    package static let entriesMax = StateLimit.savedImages.capacity / 3 * 4
 
     private var repositories: [String: [SavedImageEntry.Key: SavedImageEntry]] = [:]
     package private(set) var count = 0

@@ -1,20 +1,20 @@
 internal import ClusterModel
 
 /// A Bloom filter over hashes; `bits` holds 8 positions per byte, least significant first.
-struct BloomFilter: Hashable, Sendable {
-    static let functionsMax = 24
+package struct BloomFilter: Hashable, Sendable {
+    package static let functionsMax = 24
 
     /// The number of hash functions, 1...24.
-    let functions: Int
-    let bits: [UInt8]
+    package let functions: Int
+    package let bits: [UInt8]
 
-    init(functions: Int, bits: [UInt8]) {
+    package init(functions: Int, bits: [UInt8]) {
         self.functions = functions
         self.bits = bits
     }
 
     /// Creates the smallest filter of these hashes that meets `rate`.
-    init(of hashes: some Collection<UInt64>, rate: FalseHitRate) {
+    package init(of hashes: some Collection<UInt64>, rate: FalseHitRate) {
         functions = Self.functions(for: rate)
         var bits = [UInt8](repeating: 0, count: Self.byteCount(keys: hashes.count, rate: rate))
         for hash in hashes {
@@ -27,7 +27,7 @@ struct BloomFilter: Hashable, Sendable {
         self.bits = bits
     }
 
-    func mayContain(_ hash: UInt64) -> Bool {
+    package func mayContain(_ hash: UInt64) -> Bool {
         guard !bits.isEmpty else { return false }
         var probe = BloomProbe(hash: hash, bits: bits.count * 8)
         for _ in 0..<functions {

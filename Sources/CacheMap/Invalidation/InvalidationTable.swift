@@ -18,7 +18,7 @@ package struct Invalidation: Hashable, Sendable {
     package var reason: Reason
     /// The scope whose share of the table the entry uses.
     package var scope: CacheScope
-    /// Whether it stays out of the bucket, because it does not apply to other clusters.
+    /// Whether it stays out of the bucket and expires, because it removes no result that could outlast it.
     package var isClusterLocal: Bool
 
     package init(
@@ -67,9 +67,21 @@ extension Invalidation: ReplicatedEntry {
     }
 }
 
+extension Invalidation {
+    /// Returns the key of the record that stands in the bucket for a cluster-local entry of a step; it has the new run.
+    package static func mark(of step: CacheKey) -> CacheKey { Lineage.marker("refresh", step.digest.hex) }
+
+    /// Creates the entry by which a run in a scope replaces the run `own`; nil unless its generation is later.
+    package init?(impliedBy run: Lineage.Run?, in scope: CacheScope, over own: Lineage.Run, at node: PeerID) {
+        guard let run, run.generation > own.generation else { return nil }
+        self.init(key: run.key.scoped(scope), generation: run.generation, reason: .replaced(by: node), scope: scope)
+    }
+}
+
 /// Horizons: entries that stand for all of a scope's entries up to a generation, which can then be dropped.
 extension Invalidation {
     private static let everyStep = Lineage.marker("every step")
+    private static let localEntries = Lineage.marker("cluster-local invalidations")
     private static let everyStepOfDescendants = Lineage.marker("every step of descendants")
 
     /// Invalidates every step for readers in `scope` and its descendants, or in the descendants only.
@@ -78,6 +90,14 @@ extension Invalidation {
         return Invalidation(key: key, generation: generation, reason: .revoked, scope: scope)
     }
 
+    /// Drops the cluster-local entries of `scope` and its descendants, and invalidates nothing.
+    static func expiry(_ generation: Int64, of scope: CacheScope) -> Self {
+        Invalidation(
+            key: localEntries.scoped(scope), generation: generation, reason: .revoked, scope: scope,
+            isClusterLocal: true)
+    }
+
+    fileprivate var isExpiry: Bool { isClusterLocal && reason == .revoked && key == Self.localEntries.scoped(scope) }
     fileprivate var isOwnHorizon: Bool { reason == .revoked && key == Self.everyStep.scoped(scope) }
     fileprivate var isHorizon: Bool {
         isOwnHorizon || reason == .revoked && key == Self.everyStepOfDescendants.scoped(scope)
@@ -87,10 +107,15 @@ extension Invalidation {
 /// The newest invalidation of each cache key.
 ///
 /// Every node has a replica; replicas converge whatever the order of merges. The table never forgets that a run is
-/// obsolete: it drops an entry only for a horizon, which invalidates all runs of that age in the entry's scope.
+/// obsolete: it drops an entry only for a horizon, which invalidates all runs of that age in the entry's scope. Only
+/// cluster-local entries expire; see docs/dev/decisions/001-cache-invalidation.md.
 package struct InvalidationTable: ReplicatedTable {
-    /// The number of entries beyond which horizons replace the oldest; the table then takes about 8 MB.
-    package static let capacityDefault = 65_536
+    /// The number of entries beyond which horizons replace the oldest; the table then takes about 32 MB.
+    package static let capacityDefault = StateLimit.invalidations.capacity
+    /// The nanoseconds after which a cluster-local entry expires: a week.
+    package static let localLifetime: Int64 = 7 * 86_400 * 1_000_000_000
+    /// Cluster-local entries have shares of their own, which are smaller by this factor.
+    private static let localDivisor = 8
     /// A run that ended this many nanoseconds after a horizon began after it, despite long steps and clock skew: a day.
     package static let horizonMargin: Int64 = 86_400 * 1_000_000_000
 
@@ -99,6 +124,8 @@ package struct InvalidationTable: ReplicatedTable {
     private var newest: Int64 = 0
     /// The entries that are horizons, by scope.
     private var horizonsByScope: [CacheScope: [CacheKey: Invalidation]] = [:]
+    /// The generations of the entries that are expiries.
+    private var expiries: [CacheScope: Int64] = [:]
     /// The rules of `peerbuild cache revoke` that the queries apply too; they are replicated as a map of their own.
     package var revocations = EntryTable<ResultRevocation>()
 
@@ -120,6 +147,20 @@ package struct InvalidationTable: ReplicatedTable {
         guard !entries.isEmpty else { return nil }
         return (scope.readable.compactMap { entries[key.scoped($0)] } + horizons(in: scope))
             .max { $0.generation < $1.generation }
+    }
+
+    /// Whether the refresh of a step, whose new result has this lineage, needs an entry that is not cluster-local.
+    ///
+    /// It does not if a step before it was refreshed with such an entry, because every earlier result derives from an
+    /// earlier run of that one.
+    ///
+    /// - Returns: nil if that depends on whether the step has an earlier result.
+    package func needsLastingEntry(for key: CacheKey, _ lineage: Lineage, in scope: CacheScope) -> Bool? {
+        func lasts(_ key: CacheKey) -> Bool { entries[key.scoped(scope)]?.isClusterLocal == false }
+        // A cluster-local entry would replace the lasting one.
+        guard !lasts(key) else { return true }
+        let generation = lineage[key]?.generation
+        return lineage.runs.contains { $0.generation == generation && lasts($0.key) } ? false : nil
     }
 
     /// Whether none of the runs was revoked, or invalidated by `scope` or one of its ancestors.
@@ -172,6 +213,7 @@ package struct InvalidationTable: ReplicatedTable {
                 return false
             }
             if entry.isHorizon { horizonsByScope[entry.scope, default: [:]][entry.key] = entry }
+            if entry.isExpiry { expiries[entry.scope] = entry.generation }
             entries[entry.key] = entry
             newest = max(newest, entry.generation)
             return true
@@ -193,21 +235,7 @@ package struct InvalidationTable: ReplicatedTable {
         func need(_ horizon: Invalidation) {
             if horizon.generation > needed[horizon.key]?.generation ?? 0 { needed[horizon.key] = horizon }
         }
-        func share(of scope: CacheScope) -> Int { scope.isRoot ? capacity : capacity >> (scope.components.count + 1) }
-        let steps = entries.values.filter { horizonsByScope[$0.scope]?[$0.key] == nil && !isSuperseded($0) }
-        var counts: [CacheScope: Int] = [:]
-        for entry in steps.sorted(by: {
-            ($1.scope.components.count, $0.generation, $0.key) > ($0.scope.components.count, $1.generation, $1.key)
-        }) {
-            let scopes = entry.scope.readable
-            guard counts[entry.scope, default: 0] < share(of: entry.scope) * 3 / 4,
-                scopes.allSatisfy({ counts[$0, default: 0] < share(of: $0) })
-            else {
-                need(.horizon(entry.generation, of: entry.scope))
-                continue
-            }
-            for scope in scopes { counts[scope, default: 0] += 1 }
-        }
+        for entry in excess(isClusterLocal: false) { need(.horizon(entry.generation, of: entry.scope)) }
         let all = (horizons + needed.values).filter { !isSuperseded($0) }
         if Set(all.map(\.key)).count > capacity / 16, let depth = all.map(\.scope.components.count).max() {
             for horizon in all where horizon.scope.components.count == depth {
@@ -218,19 +246,86 @@ package struct InvalidationTable: ReplicatedTable {
         return needed.values.sorted { $0.key < $1.key }
     }
 
-    /// The entries that a horizon stands for.
-    package var superseded: [Invalidation] { horizonsByScope.isEmpty ? [] : entries.values.filter(isSuperseded) }
+    /// Returns the expiries for the cluster-local entries that exceed their share, or are too old at a Unix nanosecond.
+    package func neededExpiries(at now: Int64) -> [Invalidation] {
+        let old = steps(isClusterLocal: true).map(\.generation).filter { $0 < now - Self.localLifetime }.max()
+        let excess = excess(isClusterLocal: true).map { ($0.scope, $0.generation) } + (old.map { [(.root, $0)] } ?? [])
+        return Dictionary(excess, uniquingKeysWith: max).map { .expiry($1, of: $0) }.sorted { $0.key < $1.key }
+    }
+
+    /// Returns a horizon for all scopes, if it replaces enough entries to be worth the results in remote caches.
+    package func horizon(through generation: Int64) -> Invalidation? {
+        let old = entries.values.lazy.map(\.generation).filter { $0 <= generation }
+        return old.count < capacity / 256 ? nil : old.max().map { .horizon($0, of: .root) }
+    }
+
+    /// The number of lasting entries, scaled so that it reaches the capacity when a team or its branch fills its share.
+    package var usage: Int {
+        var counts: [CacheScope: Int] = [:]
+        for (scope, own) in Dictionary(
+            entries.values.map { ($0.scope, $0.isClusterLocal ? 0 : 1) }, uniquingKeysWith: +)
+        {
+            for ancestor in scope.readable where ancestor.components.count <= 2 { counts[ancestor, default: 0] += own }
+        }
+        return counts.map { $1 * capacity / max(1, share(of: $0)) }.max() ?? 0
+    }
+
+    private func share(of scope: CacheScope) -> Int {
+        scope.isRoot ? capacity : capacity >> (scope.components.count + 1)
+    }
+
+    private func steps(isClusterLocal: Bool) -> [Invalidation] {
+        entries.values.filter {
+            $0.isClusterLocal == isClusterLocal && horizonsByScope[$0.scope]?[$0.key] == nil && !$0.isExpiry
+                && $0.key != Lineage.mountWritesKey && !isSuperseded($0)
+        }
+    }
+
+    /// Returns the oldest entries of one kind, which do not fit into the shares of their scopes.
+    private func excess(isClusterLocal: Bool) -> [Invalidation] {
+        let divisor = isClusterLocal ? Self.localDivisor : 1
+        var counts: [CacheScope: Int] = [:]
+        return steps(isClusterLocal: isClusterLocal).sorted {
+            ($1.scope.components.count, $0.generation, $0.key) > ($0.scope.components.count, $1.generation, $1.key)
+        }.filter { entry in
+            let scopes = entry.scope.readable
+            guard counts[entry.scope, default: 0] < share(of: entry.scope) / divisor * 3 / 4,
+                scopes.allSatisfy({ counts[$0, default: 0] < share(of: $0) / divisor })
+            else { return true }
+            for scope in scopes { counts[scope, default: 0] += 1 }
+            return false
+        }
+    }
+
+    /// The entries that a horizon stands for, or that have expired.
+    package var superseded: [Invalidation] {
+        horizonsByScope.isEmpty && expiries.isEmpty ? [] : entries.values.filter(isSuperseded)
+    }
 
     private func isSuperseded(_ entry: Invalidation) -> Bool {
-        horizons(in: entry.scope).contains { $0.generation >= entry.generation && $0.key != entry.key }
+        guard entry.key != Lineage.mountWritesKey else { return false }
+        let expiring = entry.isClusterLocal ? entry.scope.readable.dropFirst(entry.isExpiry ? 1 : 0) : []
+        return expiring.contains { expiries[$0] ?? 0 >= entry.generation }
+            || horizons(in: entry.scope).contains { $0.generation >= entry.generation && $0.key != entry.key }
     }
 
     /// Drops superseded entries, unless they were replaced since.
     package mutating func remove(_ dropped: [Invalidation]) {
         for entry in dropped where entries[entry.key] == entry {
             entries[entry.key] = nil
+            if entry.isExpiry { expiries[entry.scope] = nil }
             horizonsByScope[entry.scope]?[entry.key] = nil
             if horizonsByScope[entry.scope]?.isEmpty == true { horizonsByScope[entry.scope] = nil }
         }
+    }
+}
+
+extension Lineage {
+    /// The generation of the latest horizon that leaves all of its runs valid.
+    package var latestHorizon: Int64 {
+        runs.filter { $0.id != Run.deterministic }.map {
+            max($0.generation, max(0, $0.id) - InvalidationTable.horizonMargin)
+        }
+        .min() ?? .max
     }
 }

@@ -27,7 +27,7 @@ struct MemberTable: Sendable {
     /// The maximum number of members, which bounds memory to about 16 MB.
     ///
     /// A further member evicts the oldest tombstone, or is ignored if there is none.
-    static let membersMax = 16_384
+    static let membersMax = StateLimit.members.capacity
     static let userWindowWidth: UInt64 = 256
 
     /// The entries in chunks, so that simulated nodes that start from one table share the unchanged chunks.

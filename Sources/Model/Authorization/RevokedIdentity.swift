@@ -5,7 +5,7 @@ package import ClusterModel
 /// Unlike cache invalidations, entries are never dropped, because that would restore an identity.
 package struct RevokedIdentity: ReplicatedEntry, Hashable, Decodable {
     /// The limits keep the list small: every call of a client searches it, and every change rewrites its file.
-    package static let namesMax = 1_200
+    package static let namesMax = StateLimit.revokedIdentities.capacity
     package static let nameBytesMax = 256
 
     /// The name of an identity; a trailing `*` matches any text.

@@ -231,7 +231,7 @@ package final class Node: Sendable {
                 sources: [
                     BucketRecords(store: stores.records, records: records), mounts, savedImages,
                     scheduler,
-                ],
+                ] + [history.archive].compactMap(\.self),
                 scopes: scopes, stores: stores, integrity: integrity, cluster: cluster,
                 drainTimeout: settings.cluster.drainTimeout, jobs: jobs)
         }
@@ -301,6 +301,7 @@ package final class Node: Sendable {
             BackgroundTask { await scheduler.persistProfiles(in: stores.root, logger: logger) },
             solver,
             history,
+            DiskLoanRecall(disk: disk, history: history, logger: logger),
             dashboard,
             doctor,
             ScopeUsageService(counters: counters.scopes, dialer: cluster),
@@ -340,6 +341,7 @@ package final class Node: Sendable {
                 settings, components: listed, tracker: drain, cluster: cluster, builds: builds, executor: executor,
                 counters: counters))
         components = listed + [cache, UsageService(dialer: cluster, disk: disk, cache: cache), drains]
+        status.components.fulfil(components)
         server = PeerServer(components, drain: drain, cluster: cluster, spans: settings.process.spans, logger: logger)
         membership = GossipListener(
             peers: peers, components: components, records: recordServer, doctor: doctor, seedTimeout: seedTimeout,
@@ -364,7 +366,9 @@ package final class Node: Sendable {
         let store = try HistoryStore(root: stores.root + "/history", limits: limits, logger: logger) {
             stores.corruption.record(.blob, $0)
         }
-        return ClusterHistory(store: store, own: own, dialer: dialer, jobs: jobs, logger: logger) { document, holders in
+        return ClusterHistory(store: store, own: own, dialer: dialer, jobs: jobs, logger: logger, bucket: blobs.bucket)
+        {
+            document, holders in
             let use = stores.blobs.lease()
             defer { use.end() }
             // The image may have been exported on the node that holds its layers.

@@ -37,7 +37,9 @@ package struct MemoryNeed: Hashable, Sendable {
         // An eighth more, because the peak varies between runs.
         let padded = min(expectedBytes + expectedBytes / 8, self.limitBytes)
         preferredBytes = isMeasured || limitBytes == nil ? padded : self.limitBytes
-        requiredBytes = isMeasured ? expectedBytes : 0
+        // If some runs needed far less, this may be the same command in a smaller project.
+        let lowest = profile?.memoryBytesMin ?? 0
+        requiredBytes = !isMeasured ? 0 : (1..<max(1, expectedBytes / 2)).contains(lowest) ? lowest : expectedBytes
     }
 
     /// Records that a node has given up on the step.

@@ -1,5 +1,6 @@
 package import Admission
 package import ClusterModel
+package import LLB
 internal import Solver
 
 /// What is known of a step from its earlier runs.
@@ -8,6 +9,8 @@ package struct StepProfile: Hashable, Sendable {
     private static let newestWeight = 0.3
     /// A lower use of memory or CPU reduces the estimate by the difference divided by this number.
     private static let decayDivisor: Int64 = 8
+    /// The same for a use that is higher than the lowest one.
+    private static let riseDivisor: Int64 = 64
 
     /// The run time, as an exponentially weighted moving average; nil if no run has succeeded.
     package var seconds: Double?
@@ -15,6 +18,8 @@ package struct StepProfile: Hashable, Sendable {
     package var resultBytes: Int64 = 0
     /// Its peak memory; 0 if unknown.
     package var memoryBytes: Int64 = 0
+    /// About the lowest of its recent peaks, which is far lower if several projects have a step of this name; 0 if unknown.
+    package var memoryBytesMin: Int64 = 0
     /// Whether `memoryBytes` comes from an OOM kill or from a similar step, and not from a complete run of this one.
     package var isMemoryGuessed = false
     /// The CPUs that it keeps busy on average; nil if unknown.
@@ -34,6 +39,8 @@ package struct StepProfile: Hashable, Sendable {
         guard let usage else { return }
         if let used = usage.cpus { cpus = max(used, cpus.map { $0 - ($0 - used) / Double(Self.decayDivisor) } ?? 0) }
         guard usage.peakBytes > 0 else { return }
+        let lowest = memoryBytesMin > 0 ? memoryBytesMin : usage.peakBytes
+        memoryBytesMin = min(usage.peakBytes, lowest + (usage.peakBytes - lowest) / Self.riseDivisor)
         let earlier = isMemoryGuessed ? 0 : memoryBytes - (memoryBytes - usage.peakBytes) / Self.decayDivisor
         (memoryBytes, isMemoryGuessed) = (max(usage.peakBytes, min(earlier, usage.availableBytes ?? .max)), false)
     }
@@ -53,10 +60,14 @@ package struct StepName: Hashable, Sendable {
     private static let commitDigitsMin = 7
 
     package let exact: UInt64
-    /// Equal for names that differ only in numbers, such as versions and commits.
+    /// Equal for names that differ only in numbers and in the values of variables, such as versions and commits.
     package let similar: UInt64
 
-    package init(_ name: String) { (exact, similar) = (Self.hash(name.utf8), Self.hash(Self.normalize(name))) }
+    /// `name` is a `Vertex.profileName`, or just a name.
+    package init(_ name: String) {
+        let parts = name.utf8.split(separator: 0, maxSplits: 1, omittingEmptySubsequences: false)
+        (exact, similar) = (Self.hash(parts[0]), Self.hash(Self.normalize(parts[parts.count - 1])))
+    }
 
     /// The distinct hashes.
     package var hashes: [UInt64] { exact == similar ? [exact] : [exact, similar] }
@@ -72,10 +83,10 @@ package struct StepName: Hashable, Sendable {
 
     /// Removes the parts of a step's name that vary between builds: each number becomes `#`, and each run of whitespace
     /// one space.
-    private static func normalize(_ name: String) -> [UInt8] {
+    private static func normalize(_ name: Substring.UTF8View) -> [UInt8] {
         let (blank, mark) = (UInt8(ascii: " "), UInt8(ascii: "#"))
         var normal: [UInt8] = []
-        var rest = name.utf8[...]
+        var rest = name[...]
         while let byte = rest.first, normal.count < bytesMax {
             let digits = rest.prefix { "0123456789abcdef".utf8.contains($0) }
             let isNumber = digits.count >= commitDigitsMin || (UInt8(ascii: "0")...UInt8(ascii: "9")).contains(byte)
@@ -84,6 +95,22 @@ package struct StepName: Hashable, Sendable {
             if next != normal.last ?? blank || next != blank && next != mark { normal.append(next) }
         }
         return normal
+    }
+}
+
+extension Vertex {
+    /// The shortest value of a variable that is taken for one where a name contains it.
+    private static let valueBytesMin = 4
+
+    /// Its name and, after a zero byte, the name without the values of the variables that a frontend has expanded in it.
+    package var profileName: String {
+        guard case .exec(let exec) = operation.op else { return name }
+        let values = exec.meta.env.map { $0.utf8.drop { $0 != UInt8(ascii: "=") }.dropFirst() }
+        var masked = Array(name.utf8.prefix(1_024))
+        for value in values.filter({ $0.count >= Self.valueBytesMin }).sorted(by: { $0.count > $1.count }) {
+            masked.replace(Array(value), with: [UInt8(ascii: "#")])
+        }
+        return name + "\0" + String(decoding: masked, as: UTF8.self)
     }
 }
 
@@ -112,10 +139,11 @@ package struct StepProfiles: Sendable {
     }
 
     /// The maximum number of entries; most steps have two.
-    package static let entriesMax = 20_000
+    package static let entriesMax = StateLimit.stepProfiles.capacity
 
     private var tables: [CacheScope: Table] = [:]
-    private var count = 0
+    /// The number of entries.
+    package private(set) var count = 0
     /// Increases with each change.
     package private(set) var version = 0
 

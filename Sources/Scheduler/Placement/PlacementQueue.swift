@@ -165,7 +165,7 @@ package struct PlacementQueue: Sendable {
         var (seconds, unknown) = ([Digest: Double](), [StepName]())
         for vertex in graph.vertices {
             guard case .exec = vertex.operation.op else { continue }
-            let name = StepName(vertex.name)
+            let name = StepName(vertex.profileName)
             seconds[vertex.digest] = profiles.profile(of: name, in: scope)?.seconds
             if !profiles.contains(name, in: scope) { unknown.append(name) }
         }

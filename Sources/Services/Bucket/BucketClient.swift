@@ -29,10 +29,14 @@ package final class BucketClient: CacheBucket {
         var readFailure: BucketError?
         var writeFailure: BucketError?
         var damage: (error: BucketError, time: ContinuousClock.Instant)?
-        /// The packs that this node has found damaged, for as long as the index lists them.
+        /// The packs that this node has found damaged, until the next garbage collection.
         var lostPacks: Set<UInt64> = []
         var queued: [BucketItem.ID: BucketItem] = [:]
         var hasDrained = false
+        /// The files of the last garbage collection.
+        var bases: [IndexFile.Name] = []
+        /// The number of objects at this node's last garbage collection.
+        var objectCount = 0
     }
 
     let settings: BucketSettings
@@ -45,7 +49,7 @@ package final class BucketClient: CacheBucket {
     let state = Mutex(State())
     let logger: Logger
     private let snapshots: SnapshotStore
-    private let jobs: TaskRegistry
+    let jobs: TaskRegistry
 
     /// Returns nil if no bucket is configured; throws if the key or the endpoint is invalid, without any request.
     package init?(
@@ -76,7 +80,7 @@ package final class BucketClient: CacheBucket {
         isReadOnly = settings.isReadOnly || key.signer == nil
         objects = ObjectStore(options, prefix: prefix, environment: environment)
         packs = PackStore(objects: objects, fingerprint: key.fingerprint, snapshots: snapshots)
-        index = IndexStore(objects: objects, key: key, maps: maps)
+        index = IndexStore(objects: objects, key: key, maps: maps, recentBytesMax: settings.recentBytesMax)
         drains = try maps.open(DrainNotice.self, named: DrainNotice.map) { [index] _, _ in
             // The next builds wait for this observer.
             try? await Self.wait(.seconds(1), in: jobs) { try await index.refresh() }
@@ -107,14 +111,11 @@ package final class BucketClient: CacheBucket {
 
     func refresh() async throws {
         try await reporting(to: \.readFailure) { try await index.refresh() }
-        let listed = index.current.packs
-        state.withLock { $0.lostPacks = $0.lostPacks.filter { listed[$0] != nil } }
+        let bases = index.current.names(.base)
+        state.withLock { if exchange(&$0.bases, with: bases) != bases { $0.lostPacks = [] } }
     }
 
     // MARK: The index
-
-    /// A use is recorded if the last one is older than this many seconds.
-    var useResolution: Int64 { min(3_600, max(1, settings.ageMax.components.seconds / 8)) }
 
     package var isUsable: Bool {
         state.withLock { $0.readFailure == nil } && index.age.map { $0 < settings.stalenessMax } == true
@@ -122,20 +123,44 @@ package final class BucketClient: CacheBucket {
 
     package var hasDrained: Bool { state.withLock(\.hasDrained) }
 
-    package func items(_ key: BucketItem.Key) -> [BucketItem] { index.current.items[key] ?? [] }
+    package func lookUp(_ keys: [BucketItem.Key]) async -> BucketView {
+        if isUsable, let view = try? await view(of: keys) { return view }
+        return (try? await view(of: keys, readsTables: false)) ?? BucketView()
+    }
 
-    package func contains(_ content: BucketItem.Key) -> Bool { packs(of: content) != nil }
+    /// Like `lookUp`, but throws the failure of a request.
+    func view(of keys: [BucketItem.Key], readsTables: Bool = true) async throws -> BucketView {
+        let (keys, damaged) = (Set(keys), state.withLock(\.lostPacks))
+        do {
+            let items = try await index.items(of: keys, damaged: damaged, readsTables: readsTables)
+            let contents = Set(items.flatMap(\.contents)).subtracting(keys)
+            return BucketView(try await items + index.items(of: contents, damaged: damaged, readsTables: readsTables))
+        } catch let error as BucketError {
+            try? await reporting(to: \.readFailure) { throw error }
+            throw error
+        }
+    }
 
-    private func packs(of content: BucketItem.Key) -> [Pack]? {
-        guard let packs = index.current.content(content)?.packs, !packs.isEmpty else { return nil }
-        return state.withLock { $0.lostPacks.isDisjoint(with: packs.map(\.id)) } ? packs : nil
+    package func mayContain(_ key: BucketItem.Key) -> Bool {
+        let (index, damaged) = (index.current, state.withLock(\.lostPacks))
+        func mayContain(_ key: BucketItem.Key) -> Bool {
+            index.recent[key].contains { index.isIntact($0, except: damaged) && $0.contents.allSatisfy(mayContain) }
+                || !index.recent.contains(key)
+                    && index.tables.contains { $1.mayContain(key.position, id: $0.id) == true }
+        }
+        return mayContain(key)
+    }
+
+    /// Returns the packs of the oldest intact upload of a layer or blob.
+    private func packs(of content: BucketItem.Key) async -> [Pack]? {
+        await lookUp([content])[content].first.flatMap { $0.packs.isEmpty ? nil : $0.packs }
     }
 
     package func use(_ item: BucketItem) {
         if item.key.kind == .record { objects.counters.add("hits") }
         var item = item
         item.lastUsed = UnixTime.seconds
-        guard !isReadOnly, !index.current.has(item, slack: useResolution) else { return }
+        guard !isReadOnly, !index.current.recent.has(item, slack: settings.useResolution) else { return }
         state.withLock { if $0.queued.count < Self.queuedMax { $0.queued[item.id] = item } }
     }
 
@@ -177,7 +202,8 @@ package final class BucketClient: CacheBucket {
         _ layer: Digest, part: LayerManifest?, observer: PullObserver, orPull pull: (PeerID) async throws -> Void
     ) async throws {
         let (id, selfID) = (part?.id ?? layer, claims.dialer.selfID)
-        let bytes = min(part?.contentBytes ?? .max, packs(of: .init(.layer, layer))?.reduce(0) { $0 + $1.bytes } ?? 0)
+        let stored = await packs(of: .init(.layer, layer)) ?? []
+        let bytes = min(part?.contentBytes ?? .max, stored.reduce(0) { $0 + $1.bytes })
         let key = Lineage.marker("download from the bucket", id.hex)
         var (claim, failed) = (GrantedClaim.unclaimed, PeerID?.none)
         // The arbiter remembers who has downloaded it, as it does for the result of a step.
@@ -209,15 +235,15 @@ package final class BucketClient: CacheBucket {
         _ content: BucketItem.Key, _ download: ([Pack]) async throws -> Value
     ) async throws -> Value {
         let unavailable = LayersUnavailable(layer: content.name, holdersTried: 1)
-        guard isUsable, let packs = packs(of: content) else { throw unavailable }
+        guard isUsable, let packs = await packs(of: content) else { throw unavailable }
         do {
             return try await download(packs)
         } catch let damage as PackStore.Damage {
-            await report(damage)
+            await report(damage, of: content)
             // Garbage collection keeps only one upload of a layer, which may be another one.
             if content.kind == .layer { return try await reading(content, download) }
         } catch is PullFailure {
-            await report(PackStore.Damage(pack: packs[0].id, object: "of layer \(content.name)"))
+            await report(PackStore.Damage(pack: packs[0].id, object: "of layer \(content.name)"), of: content)
         } catch let error as BucketError {
             try? await reporting(to: \.readFailure) { throw error }
         }
@@ -225,9 +251,12 @@ package final class BucketClient: CacheBucket {
     }
 
     /// Keeps all nodes from using a pack, so that those which have its layer upload it again.
-    func report(_ damage: PackStore.Damage) async {
+    func report(_ damage: PackStore.Damage, of content: BucketItem.Key) async {
         await catchUp()
-        guard index.current.packs[damage.pack] != nil else { return }
+        // Garbage collection may have deleted it.
+        guard await lookUp([content])[content].flatMap(\.packs).contains(where: { $0.id == damage.pack }) else {
+            return
+        }
         let error = BucketError.damaged(damage.object)
         logger.warning("\(error)")
         objects.counters.add("errors")

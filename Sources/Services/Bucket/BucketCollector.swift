@@ -3,18 +3,24 @@ internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import RemoteCache
+internal import Sodium
+internal import Synchronization
 internal import Tasks
 
 /// Merges the index files, and deletes what exceeds the bucket's limits.
 ///
 /// It writes a new file before it deletes those that it has read, and deletes packs last. So it may be killed at any
-/// time, and any number of nodes may run it at once.
+/// time, and any number of nodes may run it at once. A lease only saves them the work.
 struct BucketCollector: Sendable {
     /// The seconds after which a pack without an item is taken for the rest of an interrupted upload.
     static let orphanSeconds: Int64 = 6 * 3_600
-    /// The seconds for which a loss of removals delays the collection, because another node may restore them.
-    private static let restoreSeconds: Int64 = 600
     private static let listingTimeout = Duration.seconds(600)
+    private static let leasePrefix = "leases/"
+    /// The seconds after which the lease of a killed node no longer counts.
+    private static let leaseSeconds: Int64 = 900
+    /// The listings for which the first of several simultaneous nodes waits until the others have withdrawn.
+    private static let leaseListingsMax = 4
+    private static let leaseRetryDelay = Duration.milliseconds(200)
 
     let client: BucketClient
     let sources: [any BucketSource]
@@ -24,90 +30,140 @@ struct BucketCollector: Sendable {
         .init(bytes: client.settings.bytesMax, usedSince: UnixTime.seconds - client.settings.ageMax.components.seconds)
     }
 
-    private func isOverLimit(_ index: BucketIndex) -> Bool {
-        index.bytes > limits.bytes || index.footprint > limits.footprint
-    }
-
-    private func needsCollection(_ index: BucketIndex) -> Bool {
-        let now = UnixTime.seconds
-        guard index.lost.values.allSatisfy({ $0 < now - Self.restoreSeconds }) else { return false }
-        let last =
-            index.names(.base).compactMap { index.files[$0]?.created }.max() ?? index.files.values.map(\.created).min()
-        // Saved images alone may exceed the limit.
-        return abs(now - (last ?? now)) > client.useResolution || !index.damaged.isEmpty
-            || isOverLimit(index) && !index.names(.items).isEmpty
-    }
-
-    private func needsMerge(_ kind: IndexFile.Name.Kind, _ index: BucketIndex) -> Bool {
-        index.files.count { $0.key.kind == kind && (kind == .removals || index.isUsable($0.value)) }
-            > IndexStore.filesMax
-    }
-
-    /// Does what is due, unless another node of the cluster is doing it.
-    func runIfDue() async throws {
+    /// Does what is due, unless another node is doing it; `bytesMax` is as in `BucketIndex.maintenance`.
+    func runIfDue(bytesMax: Int64 = .max) async throws {
         let known = client.index.current
-        guard needsCollection(known) || needsMerge(.items, known) || needsMerge(.removals, known),
+        guard
+            known.maintenance(client.settings, at: UnixTime.seconds, bytesMax: bytesMax) != nil
+                || known.names(.removals).count > BucketIndex.filesMax,
             let claim = await client.tryClaim("collection")
         else { return }
         var failure: (any Error)?
         do {
-            try await client.refresh()
-            try await client.reporting(to: \.writeFailure) { try await run() }
+            try await client.reporting(to: \.writeFailure) { try await withLease { try await run(bytesMax: bytesMax) } }
         } catch { failure = error }
         await claim.release()
         if let failure { throw failure }
     }
 
-    private func run() async throws {
-        if needsMerge(.removals, client.index.current) { try await client.index.storeRemovals(merges: true) }
-        let index = client.index.current
-        if needsCollection(index) {
+    /// Runs `work` unless a listing shows the lease of another node; it needs no conditional write.
+    private func withLease(_ work: () async throws -> Void) async throws {
+        let (own, objects) = (String(RandomBytes.seed(), radix: 16), client.objects)
+        do { try await objects.write(Self.leasePrefix + own, [0]) } catch let error as BucketError
+            where error.condition == .unwritable
+        {
+            // A collection may be what frees a full bucket.
+            return try await work()
+        }
+        var (ended, failure) = ([own], (any Error)?.none)
+        do {
+            for _ in 0..<Self.leaseListingsMax {
+                let leases = try await objects.list(Self.leasePrefix)
+                // The server's clock decides.
+                let oldest = (leases.map(\.modified).max() ?? 0) - Self.leaseSeconds
+                ended = [own] + leases.filter { $0.modified < oldest }.map(\.name)
+                let others = leases.map(\.name).filter { !ended.contains($0) }
+                if others.isEmpty { try await work() }
+                guard let first = others.min(), own < first else { break }
+                try await Task.sleep(for: Self.leaseRetryDelay)
+            }
+        } catch { failure = error }
+        let names = ended.map { Self.leasePrefix + $0 }
+        // A node that stops must not make the others wait.
+        try? await BucketClient.wait(BucketClient.waitMax, in: client.jobs) { try await objects.delete(names) }
+        if let failure { throw failure }
+    }
+
+    private func run(bytesMax: Int64) async throws {
+        try await client.refresh()
+        if client.index.current.names(.removals).count > BucketIndex.filesMax {
+            try await client.index.storeRemovals(merges: true)
+        }
+        let (index, now) = (client.index.current, UnixTime.seconds)
+        switch index.maintenance(client.settings, at: now, bytesMax: bytesMax) {
+        case .collection:
             var limits = limits
             // A tenth is left for the next uploads.
-            if isOverLimit(index) {
-                (limits.bytes, limits.footprint) = (limits.bytes / 10 * 9, limits.footprint / 10 * 9)
+            if index.exceeds(client.settings) {
+                (limits.bytes, limits.items) = (limits.bytes / 10 * 9, limits.items / 10 * 9)
             }
             try await collect(within: limits)
-        } else if needsMerge(.items, index) {
-            let files = index.files.filter { $0.key.kind == .items && index.isUsable($0.value) }
-            var merged = BucketIndex()
-            for item in files.values.flatMap(\.items) { merged.insert(item) }
-            try await client.index.write(merged.items.values.flatMap(\.self), from: index, replacing: Array(files.keys))
+        case .merge(let names):
+            try await client.index.rewrite(names, of: index, as: .items, at: now, packBytes: index.packBytes(of: names))
+            {
+                $0.items.values.flatMap(\.self)
+            }
+        case nil: break
+        }
+    }
+
+    /// Reads all items of an index, and returns which of them are within some limits.
+    func plan(
+        _ index: BucketIndex, _ limits: RetentionPlan.Limits, isIntact: @escaping @Sendable (Pack) -> Bool,
+        dropsObsolete: Bool
+    ) async throws -> RetentionPlan {
+        let plan = PlanBox(at: UnixTime.seconds)
+        try await client.index.scan(index) { part in
+            try await BlockingThread.run {
+                plan.value.withLock { plan in
+                    plan.add(part, isIntact: { !index.lostPacks.contains($0.id) && isIntact($0) }) { items in
+                        let source = dropsObsolete ? sources.first { $0.bucketKind == items.first?.key.kind } : nil
+                        return source?.obsolete(among: items) ?? []
+                    }
+                }
+            }
+        }
+        return try await BlockingThread.run {
+            plan.value.withLock { plan in
+                plan.decide(limits, isUntrusted: dropsObsolete ? scopes.isUntrusted : { _ in false })
+                return plan
+            }
         }
     }
 
     /// Replaces the index with the items within some limits, and deletes the packs that none of them needs.
     func collect(within limits: RetentionPlan.Limits) async throws {
-        var index = client.index.current
+        let (index, now) = (client.index.current, UnixTime.seconds)
         let listed = try await client.objects.list(client.packs.prefix, within: Self.listingTimeout)
-        let (stored, now) = (Dictionary(grouping: listed) { PackStore.pack(of: $0.name) }, UnixTime.seconds)
-        for (pack, bytes) in index.packs where stored[pack]?.reduce(0, { $0 + $1.bytes }) != bytes {
-            index.insert(.lost(pack: pack, at: now))
-        }
-        let plan = try await BlockingThread.run { [index] in
-            RetentionPlan(index, limits, at: now, isUntrusted: scopes.isUntrusted) { items in
-                sources.first { $0.bucketKind == items.first?.key.kind }?.obsolete(among: items) ?? []
-            }
-        }
+        client.state.withLock { $0.objectCount = listed.count }
+        let stored = Dictionary(grouping: listed) { PackStore.pack(of: $0.name) }
+        let plan = try await plan(
+            index, limits, isIntact: { stored[$0.id]?.reduce(0) { $0 + $1.bytes } == $0.bytes }, dropsObsolete: true)
         // Both clocks must find an orphan old.
         let latest = min(now, listed.map(\.modified).max() ?? now)
-        func deletePacks(except named: [UInt64: Int64]) async throws {
+        func deletePacks(except named: Set<UInt64>) async throws {
+            let tables = Set((Array(index.files.keys) + client.index.current.files.keys).map(\.id))
             let unused = stored.filter { pack, objects in
-                guard let pack, !plan.packs.contains(pack), named[pack] == nil else { return false }
-                return index.packs[pack] != nil || objects.allSatisfy { $0.modified < latest - Self.orphanSeconds }
+                guard let pack, !plan.packs.contains(pack), !named.contains(pack), !tables.contains(pack) else {
+                    return false
+                }
+                return plan.knownPacks.contains(pack)
+                    || objects.allSatisfy { $0.modified < latest - Self.orphanSeconds }
             }
             try await client.objects.delete(unused.values.joined().map { client.packs.prefix + $0.name })
         }
-        let old = index.names(.base) + index.names(.items) + Array(index.damaged)
+        func write() async throws {
+            try await client.index.rewrite(
+                index.names(.base) + index.names(.items) + index.damaged, of: index, as: .base, at: now,
+                packBytes: plan.bytes, select: plan.kept)
+        }
         do {
-            try await client.index.write(plan.kept, as: .base, from: index, replacing: old)
+            try await write()
             // Other nodes may have named some of the packs meanwhile.
-            try await deletePacks(except: client.index.current.packs)
+            try await deletePacks(except: Set(client.index.current.packs.keys))
         } catch let error as BucketError where error.condition == .unwritable {
             // A full bucket takes the new file only after the deletions.
-            try await deletePacks(except: [:])
-            try await client.index.write(plan.kept, as: .base, from: index, replacing: old)
+            try await deletePacks(except: [])
+            try await write()
         }
         client.objects.counters.add("collections")
+        for source in sources { await source.collected(unusedSince: self.limits.usedSince) }
     }
+}
+
+/// Lets other threads change a plan without copying it.
+private final class PlanBox: Sendable {
+    let value: Mutex<RetentionPlan>
+
+    init(at now: Int64) { value = Mutex(RetentionPlan(at: now)) }
 }

@@ -1,7 +1,7 @@
 package import Authorization
 package import Cluster
 package import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 internal import GoFormats
 package import Interfaces
 internal import Logging
@@ -21,6 +21,8 @@ package final class BucketService: NodeComponent {
     private static let failuresMax = 3
     /// The time for which damage stays a condition.
     private static let damageLifetime = Duration.seconds(86_400)
+    /// The bytes of items that a garbage collection handles in a second, at least.
+    private static let collectedBytesPerSecond: Int64 = 4 << 20
 
     private let client: BucketClient
     private let sources: [any BucketSource]
@@ -28,8 +30,6 @@ package final class BucketService: NodeComponent {
     private let collector: BucketCollector
     private let cluster: any ClusterMembership
     private let jobs: TaskRegistry
-    /// The files whose items the sources have got.
-    private let restored = Mutex<Set<IndexFile.Name>>([])
     /// The time after which a drain turns to the peers.
     private let shareOfDrain: Duration
     private let isFlushed = Atomic(false)
@@ -60,13 +60,8 @@ package final class BucketService: NodeComponent {
     private func refresh() async throws {
         try await client.refresh()
         let index = client.index.current
-        if let name = index.damaged.first {
+        if let name = index.damaged.first ?? index.damagedTables.first {
             client.state.withLock { $0.damage = (.damaged(IndexStore.prefix + name.description), .now) }
-        }
-        let known = restored.withLock { exchange(&$0, with: Set(index.files.keys)) }
-        let items = index.files.filter { !known.contains($0.key) }.values.flatMap(\.items)
-        for source in sources where !items.isEmpty {
-            await source.restore(items.filter { $0.key.kind == source.bucketKind })
         }
     }
 
@@ -136,6 +131,7 @@ package final class BucketService: NodeComponent {
             client.logger.error("\(problem)")
         }
         let limit = client.settings.exitTimeout
+        let collectedMax = min(limit.components.seconds, 1 << 30) * Self.collectedBytesPerSecond
         do {
             if client.isReadOnly, let failure = client.state.withLock(\.readFailure) { throw failure }
             guard !client.isReadOnly, limit > .zero else { return }
@@ -145,7 +141,13 @@ package final class BucketService: NodeComponent {
             try await withTimeout(limit, orThrow: late) { [self] in
                 try await flush(isDrain: false)
                 // A bucket may have no other nodes than short-lived ones.
-                try? await collector.runIfDue()
+                try? await collector.runIfDue(bytesMax: collectedMax)
+            }
+            let index = client.index.current
+            if index.totals.itemBytes > collectedMax, index.needsCollection(client.settings, at: UnixTime.seconds) {
+                client.logger.error(
+                    "the cache bucket is due for a garbage collection that takes longer than this node may wait; keep a node running, or raise --cache-bucket-exit-timeout in one job"
+                )
             }
         } catch {
             client.logger.error(
@@ -167,9 +169,16 @@ package final class BucketService: NodeComponent {
         guard client.isUsable else { return entries }
         return entries.map { entry in
             var entry = entry
-            entry.isInBucket = Digest(hex: entry.id).map { client.contains(.init(.layer, $0)) } ?? false
+            entry.isInBucket = Digest(hex: entry.id).map { client.mayContain(.init(.layer, $0)) } ?? false
             return entry
         }
+    }
+
+    package var stateUsage: [StateLimit: Int] {
+        [
+            .bucketItems: Int(client.index.current.totals.itemCount),
+            .bucketObjects: client.state.withLock(\.objectCount),
+        ]
     }
 
     /// The current problems, at most one of each condition.
@@ -206,8 +215,8 @@ package final class BucketService: NodeComponent {
         ] {
             values[name, default: 0] += 0
         }
-        (values["bytes"], values["bytesMax"]) = (UInt64(index.bytes), UInt64(client.settings.bytesMax))
-        values["keys"] = UInt64(index.items.keys.count { $0.kind == .record })
+        (values["bytes"], values["bytesMax"]) = (UInt64(index.totals.packBytes), UInt64(client.settings.bytesMax))
+        values["keys"] = UInt64(index.totals.recordCount)
         values["backlog"] = UInt64(uploader.backlog.load(ordering: .relaxed))
         return values
     }
@@ -246,15 +255,19 @@ package final class BucketService: NodeComponent {
 
     /// Answers `du` or `prune` for the bucket, with one entry for each scope.
     package func usage(_ request: UsageRequest) async -> [UsageEvent] {
-        func sizes() -> [CacheScope: Int64] {
-            RetentionPlan(client.index.current, .init(bytes: .max, footprint: .max, usedSince: 0), at: UnixTime.seconds)
-                .bytes
+        do { return try await events(for: request) } catch { return [.failed("\(error)")] }
+    }
+
+    private func events(for request: UsageRequest) async throws -> [UsageEvent] {
+        func usage() async throws -> [CacheScope: (bytes: Int64, lastUsed: Int64)] {
+            let all = RetentionPlan.Limits(bytes: .max, items: .max, usedSince: 0)
+            return try await collector.plan(client.index.current, all, isIntact: { _ in true }, dropsObsolete: false)
+                .usage
         }
         await client.catchUp()
         guard client.isUsable else { return [.absent(problems.first?.description ?? "")] }
-        var bytes = sizes()
-        let lastUsed = Dictionary(
-            client.index.current.items.values.joined().map { ($0.access.scope, $0.lastUsed) }, uniquingKeysWith: max)
+        let before = try await usage()
+        var bytes = before.mapValues(\.bytes)
         switch request {
         case .list(let filters, _): if !filters.isEmpty { bytes = [:] }
         case .prune(let policy):
@@ -266,13 +279,12 @@ package final class BucketService: NodeComponent {
             limits.scope = policy.scope
             if policy.bytesMax > 0 { limits.bytes = policy.bytesMax } else { limits.usedSince = .max }
             if policy.keepDuration > 0 { limits.keptSince = UnixTime.seconds - policy.keepDuration / 1_000_000_000 }
-            do { try await collector.collect(within: limits) } catch { return [.failed("\(error)")] }
-            let left = sizes()
-            for (scope, size) in left { bytes[scope]? -= size }
+            try await collector.collect(within: limits)
+            for (scope, left) in try await usage() { bytes[scope]? -= left.bytes }
         }
         let entries = bytes.filter { request.scope.contains($0) && $1 > 0 }.sorted { $0.key < $1.key }.map {
             scope, size in
-            let time = min(UnixTime.seconds, lastUsed[scope] ?? 0) * 1_000_000_000
+            let time = min(UnixTime.seconds, before[scope]?.lastUsed ?? 0) * 1_000_000_000
             var entry = CacheUsage(id: "bucket:\(scope)", kind: "regular", size: size, created: time)
             (entry.scope, entry.lastUsed, entry.text) = (
                 scope, time, "results, cache mounts and saved images of scope \(scope)"
@@ -280,7 +292,7 @@ package final class BucketService: NodeComponent {
             return UsageEvent.record(entry)
         }
         let limit = client.settings.bytesMax
-        return entries + [.done(DiskBytes(free: max(0, limit - client.index.current.bytes), total: limit))]
+        return entries + [.done(DiskBytes(free: max(0, limit - client.index.current.totals.packBytes), total: limit))]
     }
 }
 

@@ -16,6 +16,12 @@ package struct BucketSettings: Sendable {
 
     package init() {}
 
+    /// A use is recorded if the last one is older than this many seconds.
+    var useResolution: Int64 { min(3_600, max(1, ageMax.components.seconds / 8)) }
+
+    /// The size of the items that every node reads whole, in bytes; more become a table.
+    var recentBytesMax: Int64 { min(2 << 20, bytesMax / 1_024) }
+
     /// Parses `s3://BUCKET/PREFIX`; the prefix is empty or ends with a slash.
     package static func location(_ url: String) -> (bucket: String, prefix: String)? {
         let names = url.dropFirst("s3://".count).split(separator: "/")

@@ -50,9 +50,12 @@ final class BucketUploader: Sendable {
             var round = UploadRound(bucket: client, since: oldest, isDrain: isDrain, pins: pins)
             round.removalsLost = client.index.current.lost.values.max() ?? 0
             for source in sources { try await source.addOffers(to: &round) }
-            var (rest, left) = (round.offers.filter(isDue).sorted { $0.cost > $1.cost }[...], round.postponed)
+            let known = try await view(of: round.offers.flatMap(\.items), readsTables: !onlyCounts)
+            var (rest, left) = (due(round.offers, in: known).sorted { $0.cost > $1.cost }[...], round.postponed)
+            var written = BucketView()
             func count() {
-                backlog.store(left + rest.count { $0.items.first?.key.kind != .profile }, ordering: .relaxed)
+                backlog.store(
+                    left + rest.count { ![.profile, .build].contains($0.items.first?.key.kind) }, ordering: .relaxed)
             }
             count()
             guard !onlyCounts else { return false }
@@ -63,7 +66,8 @@ final class BucketUploader: Sendable {
                     contents.values.reduce(0, { $0 + $1.bytes }) < Self.batchBytesMax, let offer = rest.popFirst()
                 {
                     // What exceeds the bucket's limit would only displace the rest of the round.
-                    guard let new = missingContents(of: offer)?.filter({ contents[$0.key] == nil }),
+                    guard
+                        let new = missingContents(of: offer, in: [known, written])?.filter({ contents[$0.key] == nil }),
                         case let bytes = new.values.reduce(0, { $0 + $1.bytes }), bytes <= budget
                     else {
                         round.isPartial = true
@@ -74,7 +78,9 @@ final class BucketUploader: Sendable {
                     batch.append(offer)
                 }
                 try await upload(batch, contents, isLast: rest.isEmpty)
-                left += batch.count(where: isDue)
+                let after = try await view(of: batch.flatMap(\.items))
+                for item in contents.keys.flatMap({ after[$0] }) { written.insert(item) }
+                left += due(batch, in: after).count
                 count()
                 if rest.isEmpty { break }
             }
@@ -84,27 +90,32 @@ final class BucketUploader: Sendable {
         }
     }
 
-    private func isDue(_ offer: UploadRound.Offer) -> Bool {
-        let index = client.index.current
-        return !offer.items.allSatisfy { index.has($0, slack: client.useResolution) && client.isComplete($0) }
+    /// Returns what the bucket has of some items and of their contents.
+    private func view(of items: [BucketItem], readsTables: Bool = true) async throws -> BucketView {
+        try await client.view(of: items.flatMap { [$0.key] + $0.contents }, readsTables: readsTables)
+    }
+
+    private func due(_ offers: [UploadRound.Offer], in view: BucketView) -> [UploadRound.Offer] {
+        offers.filter { !$0.items.allSatisfy { view.has($0, slack: client.settings.useResolution) } }
     }
 
     private struct Content {
         let bytes: Int64
         let access: BucketItem.Access
         let base: Digest?
+        let blobs: ContentStore
     }
 
     /// Returns nil if this node has lost one of them.
-    private func missingContents(of offer: UploadRound.Offer) -> [BucketItem.Key: Content]? {
+    private func missingContents(of offer: UploadRound.Offer, in views: [BucketView]) -> [BucketItem.Key: Content]? {
         var missing: [BucketItem.Key: Content] = [:]
+        let blobs = offer.blobs ?? stores.blobs
         for item in offer.items {
-            for key in item.contents where !client.contains(key) {
+            for key in item.contents where !views.contains(where: { $0.contains(key) }) {
                 let size =
-                    key.kind == .layer
-                    ? try? stores.snapshots.bytes(of: key.name) : try? stores.blobs.size(of: key.name)
+                    key.kind == .layer ? try? stores.snapshots.bytes(of: key.name) : try? blobs.size(of: key.name)
                 guard let size else { return nil }
-                missing[key] = Content(bytes: size, access: item.access, base: offer.base)
+                missing[key] = Content(bytes: size, access: item.access, base: offer.base, blobs: blobs)
             }
         }
         return missing
@@ -120,10 +131,11 @@ final class BucketUploader: Sendable {
         do {
             // The last holders of these claims have written their files by now.
             try await client.refresh()
+            let stored = try await client.view(of: claims.map(\.key))
             try await client.reporting(to: \.writeFailure) {
                 for isSmall in [true, false] {
                     let missing = claims.filter { claim in
-                        (claim.content.bytes <= Self.smallBytesMax) == isSmall && !client.contains(claim.key)
+                        (claim.content.bytes <= Self.smallBytesMax) == isSmall && !stored.contains(claim.key)
                             && unpublished.withLock { $0[claim.key] == nil }
                     }
                     _ = try await missing.concurrentMap(limit: isSmall ? ObjectStore.readsMax : 1) { claim in
@@ -143,23 +155,21 @@ final class BucketUploader: Sendable {
     private func upload(_ key: BucketItem.Key, _ content: Content) async throws -> BucketItem? {
         let pins = LayerPins(stores.snapshots)
         defer { pins.release() }
+        let baseKey = content.base.map { BucketItem.Key(.layer, $0) }
         let packs: [Pack]
         do {
             if key.kind == .blob {
-                guard try await stores.blobs.hasIntact(key.name) else { return nil }
-                packs = [try await client.packs.upload(blob: stores.blobs.reader(of: key.name))]
+                guard try await content.blobs.hasIntact(key.name) else { return nil }
+                packs = [try await client.packs.upload(blob: content.blobs.reader(of: key.name))]
             } else {
                 guard pins.hold([key.name]) else { return nil }
                 // The item gives its readers the keys of the base's packs.
-                let bases = content.base.map { client.items(.init(.layer, $0)) } ?? []
-                let lost = client.index.current.lostPacks.union(client.state.withLock(\.lostPacks))
-                let base = bases.last { $0.access.isImplied(by: content.access) }?.packs.filter {
-                    !lost.contains($0.id)
-                }
+                let bases = try await client.view(of: baseKey.map { [$0] } ?? []).items.values.joined()
+                let base = bases.filter { $0.access.isImplied(by: content.access) }.last?.packs
                 packs = try await client.packs.upload(layer: key.name, base: base ?? [])
             }
         } catch let damage as PackStore.Damage {
-            await client.report(damage)
+            await client.report(damage, of: baseKey ?? key)
             return nil
         } catch is SnapshotError {
             _ = try await integrity.verify([key.name])
@@ -169,29 +179,32 @@ final class BucketUploader: Sendable {
     }
 
     private func publish(_ offers: [UploadRound.Offer], isLast: Bool) async throws {
-        var (index, items) = (client.index.current, [BucketItem.ID: BucketItem]())
-        func add(_ item: BucketItem) {
-            index.insert(item)
-            items[item.id] = item
-        }
         // Exports wait for their layers.
         let queued = client.state.withLock(\.queued).filter { isLast || $1.key.kind == .lostPack }
+        // The file must not claim to know of removals that are newer than the view.
+        let index = client.index.current
+        var (view, items) = (try await view(of: offers.flatMap(\.items) + queued.values), [BucketItem.ID: BucketItem]())
+        func add(_ item: BucketItem) {
+            view.insert(item)
+            items[item.id] = item
+        }
         for item in unpublished.withLock(\.values) { add(item) }
         var groups = offers.map(\.items)
         for var item in queued.values {
             guard item.key.kind == .export || item.key.kind == .lostPack else {
                 // A use must not bring back what a collection or a loss of removals has dropped.
-                if index.has(item, slack: .max) { groups.append([item]) }
+                if view.has(item, slack: .max) { groups.append([item]) }
                 continue
             }
-            let readers = item.contents.flatMap { index.items[$0] ?? [] }.map(\.access)
+            let readers = item.contents.flatMap { view[$0] }.map(\.access)
             (item.access, item.contents) = (readers.min { $0.level.rawValue < $1.level.rawValue } ?? item.access, [])
-            add(item)
+            if let known = view[item.key].first(where: { $0.version == item.version }) { item.access = known.access }
+            groups.append([item])
         }
-        for group in groups where group.flatMap(\.contents).allSatisfy({ index.content($0) != nil }) {
-            for item in group where !index.has(item, slack: client.useResolution) {
+        for group in groups where group.allSatisfy(view.isComplete) {
+            for item in group where !view.has(item, slack: client.settings.useResolution) {
                 // This gives the item's readers the keys of the packs, and keeps those from a collection in progress.
-                for var content in item.contents.compactMap({ index.content($0) }) {
+                for var content in item.contents.compactMap({ view[$0].first }) {
                     content.access = item.access
                     add(content)
                 }

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import HTTP
 internal import OCI
 internal import RemoteCache
@@ -11,8 +12,6 @@ final class ObjectStore: Sendable {
     /// A request may take this long, and the time for its bytes at `bytesPerSecondMin`.
     private static let timeout = Duration.seconds(10)
     private static let bytesPerSecondMin = 500_000
-    /// The most objects of a listing: several terabytes of packs.
-    private static let listedMax = 2_000_000
 
     final class Counters: Sendable {
         let values = Mutex<[String: UInt64]>([:])
@@ -37,16 +36,18 @@ final class ObjectStore: Sendable {
 
     /// Lists the objects whose names start with `start`, without that part.
     func list(_ start: String, within limit: Duration = timeout) async throws -> [S3Client.Object] {
-        try await request(within: limit) { [self] in try await client.list(prefix + start, countMax: Self.listedMax) }
+        try await request(within: limit) { [self] in
+            try await client.list(prefix + start, countMax: StateLimit.bucketObjects.capacity)
+        }
     }
 
-    /// Returns nil if the object is missing or too short.
-    func read(_ name: String, _ range: Range<Int64>) async throws -> [UInt8]? {
+    /// Returns nil if the object is missing or too short; with `isQueued`, it is one of `readsMax` at a time.
+    func read(_ name: String, _ range: Range<Int64>, isQueued: Bool = true) async throws -> [UInt8]? {
         guard !range.isEmpty else { return [] }
         let free = (0..<Self.readsMax).first { !readSlots.isLocked($0) }
-        let slot = readSlots.request(free ?? reads.add(1, ordering: .relaxed).newValue % Self.readsMax)
-        defer { slot.release() }
-        try await slot.wait()
+        let slot = isQueued ? readSlots.request(free ?? reads.add(1, ordering: .relaxed).newValue % Self.readsMax) : nil
+        defer { slot?.release() }
+        try await slot?.wait()
         let bytes = try await request(within: Self.limit(for: range.count)) { [self] in
             try await client.read(prefix + name, range: range)
         }

@@ -25,17 +25,25 @@ final class PackStore: Sendable {
     /// Bounds the cached tables by their size in the bucket.
     private static let cachedBytesMax = 8 << 20
 
-    /// The start of the names of all its objects.
-    let prefix: String
+    private let fingerprint: String
     private let objects: ObjectStore
     private let snapshots: SnapshotStore
     private let tables = Mutex<[(pack: Pack, table: PackTable)]>([])
 
     init(objects: ObjectStore, fingerprint: String, snapshots: SnapshotStore) {
-        (self.objects, self.snapshots, prefix) = (objects, snapshots, "packs/\(IndexFile.format)-\(fingerprint)-")
+        (self.objects, self.snapshots, self.fingerprint) = (objects, snapshots, fingerprint)
     }
 
-    private func name(_ pack: UInt64, _ object: Int) -> String { "\(prefix)\(String(pack, radix: 16)).\(object)" }
+    /// The start of the names of all its objects.
+    var prefix: String { Self.prefix(fingerprint) }
+
+    private static func prefix(_ fingerprint: String) -> String { "packs/\(IndexFile.format)-\(fingerprint)-" }
+
+    static func name(_ pack: UInt64, _ object: Int, fingerprint: String) -> String {
+        "\(prefix(fingerprint))\(String(pack, radix: 16)).\(object)"
+    }
+
+    private func name(_ pack: UInt64, _ object: Int) -> String { Self.name(pack, object, fingerprint: fingerprint) }
 
     /// Returns the pack of an object whose name follows `prefix`.
     static func pack(of name: String) -> UInt64? { UInt64(name.prefix { $0 != "." }, radix: 16) }

@@ -123,7 +123,8 @@ struct BranchFinder: Sendable {
             let live = entries.flatMap { $0.newestFirst.map(\.key.node).filter(dialer.isLive).prefix(Self.holdersMax) }
             answers += await ask(Set(live).subtracting(likely + [dialer.selfID]).sorted(), needing: [])
         }
-        found = (depth, answers.flatMap(\.offers) + sources.flatMap { mounts.stored($0).map(\.offer) })
+        let stored = await mounts.stored(sources)
+        found = (depth, answers.flatMap(\.offers) + stored.map(\.offer))
     }
 
     private func ask(_ nodes: [PeerID], needing needed: Set<PeerID>) async -> [(node: PeerID, offers: [BranchOffer])] {
@@ -165,7 +166,7 @@ struct BranchFinder: Sendable {
         defer { context.progress(.done(line)) }
         do {
             try await mounts.fetch(offer, of: source.mount, isUrgent: true)
-            if offer.holder == .bucket { mounts.recordUse(ofStored: offer, source.mount) }
+            if offer.holder == .bucket { await mounts.recordUse(ofStored: offer, source.mount) }
         } catch {
             try Task.checkCancellation()
             mounts.logger.info("cannot fetch a cache mount", metadata: ["id": "\(use.id)", "error": "\(error)"])

@@ -17,20 +17,22 @@ extension ClusterMounts: BucketSource {
 
     package var bucketKind: BucketItem.Kind { .mount }
 
-    /// Returns the complete items of a mount, newest first; none while the bucket is unusable.
-    func stored(_ mount: MountName) -> [(item: BucketItem, offer: BranchOffer)] {
-        guard let bucket = storage.bucket, bucket.isUsable else { return [] }
-        let names = [Lineage.formerName(ofCacheMount: mount.id, in: mount.scope).digest, mount.key]
-        return names.flatMap { bucket.items(.init(.mount, $0)) }.reversed().compactMap { item in
-            guard bucket.isComplete(item), let offer = try? BranchOffer(item), offer.branch.key == mount.key else {
-                return nil
+    /// Returns the complete items of some mounts, each mount's newest first; none while the bucket is unusable.
+    func stored(_ mounts: [MountName]) async -> [(item: BucketItem, offer: BranchOffer)] {
+        guard let bucket = storage.bucket, bucket.isUsable, !mounts.isEmpty else { return [] }
+        func keys(of mount: MountName) -> [BucketItem.Key] {
+            [Lineage.formerName(ofCacheMount: mount.id, in: mount.scope).digest, mount.key].map { .init(.mount, $0) }
+        }
+        let view = await bucket.lookUp(mounts.flatMap(keys))
+        return mounts.flatMap { mount in
+            keys(of: mount).flatMap { view[$0] }.reversed().filter(view.isComplete).compactMap { item in
+                (try? BranchOffer(item)).flatMap { $0.branch.key == mount.key ? (item, $0) : nil }
             }
-            return (item, offer)
         }
     }
 
-    func recordUse(ofStored offer: BranchOffer, _ mount: MountName) {
-        for found in stored(mount) where found.offer == offer { storage.bucket?.use(found.item) }
+    func recordUse(ofStored offer: BranchOffer, _ mount: MountName) async {
+        for found in await stored([mount]) where found.offer == offer { storage.bucket?.use(found.item) }
     }
 
     package func obsolete(among items: [BucketItem]) -> [BucketItem] {
@@ -61,13 +63,13 @@ extension ClusterMounts: BucketSource {
                 if branch.failure == nil { round.postponed += 1 } else { round.isPartial = true }
             }
             for offer in offers(of: [branch.id.key]) where offer.branch == branch.id {
-                add(offer, of: branch.mount, to: &round)
+                await add(offer, of: branch.mount, to: &round)
             }
         }
     }
 
-    private func add(_ offer: BranchOffer, of mount: MountName, to round: inout UploadRound) {
-        let (known, layer) = (stored(mount), offer.snapshot?.layer.id)
+    private func add(_ offer: BranchOffer, of mount: MountName, to round: inout UploadRound) async {
+        let (known, layer) = (await stored([mount]), offer.snapshot?.layer.id)
         guard offer.state != .idle, offer.state != .busy,
             !known.contains(where: { $0.offer.history.replaces(offer.history) }),
             layer.map({ round.pins.hold([$0]) }) ?? true
@@ -82,7 +84,7 @@ extension ClusterMounts: BucketSource {
         let inherited = table.branches.filter {
             $0.mount.id == mount.id && $0.mount.scope != mount.scope && $0.mount.scope.contains(mount.scope)
         }
-        let bases = (known + inherited.flatMap { stored($0.mount) })
+        let bases = await (known + stored(inherited.map(\.mount)))
             .filter { $0.offer.snapshot != nil && $0.item.access.isImplied(by: item.access) }
         let base = bases.first { offer.history.contains($0.offer.history) } ?? bases.first
         round.offers.append(

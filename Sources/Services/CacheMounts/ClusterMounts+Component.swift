@@ -1,7 +1,7 @@
 internal import CacheMap
 package import Cluster
 internal import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 package import Gossip
 package import Interfaces
 internal import OCI
@@ -10,7 +10,7 @@ internal import Tasks
 
 extension ClusterMounts: NodeComponent {
     /// The maximum number of remembered resets; garbage collection has removed the branches of older ones long before.
-    private static let resetsMax = 4_096
+    private static let resetsMax = StateLimit.cacheMountResets.capacity
     /// The interval at which the replicated maps are cut to their sizes.
     private static let trimInterval = Duration.seconds(60)
 
@@ -36,6 +36,10 @@ extension ClusterMounts: NodeComponent {
             guard resets.table.entries.count > Self.resetsMax else { continue }
             resets.remove(resets.table.entries.sorted { $1.supersedes($0) }.dropLast(Self.resetsMax))
         }
+    }
+
+    package var stateUsage: [StateLimit: Int] {
+        [.cacheMountHolders: holders.table.entries.count, .cacheMountResets: resets.table.entries.count]
     }
 
     /// Hides this version's results with writes from a member of version 0.2.0.

@@ -19,6 +19,8 @@ package protocol NodeComponent: CacheOwner {
     func nodeLost(_ peer: PeerID, hasLeft: Bool) async
     /// Returns what replicates its data during one drain.
     func drainReplicator() -> (any DrainReplicator)?
+    /// The number of entries in each of its tables that has a fixed limit.
+    var stateUsage: [StateLimit: Int] { get async }
     /// Releases its resources; `leaving` tells whether the node announces that it leaves the cluster.
     ///
     /// It is also called on a node that has never run.
@@ -32,6 +34,7 @@ extension NodeComponent {
     package func memberChanged(_ change: MemberChange) async {}
     package func nodeLost(_ peer: PeerID, hasLeft: Bool) async {}
     package func drainReplicator() -> (any DrainReplicator)? { nil }
+    package var stateUsage: [StateLimit: Int] { [:] }
     package func stop(leaving: Bool) async {}
 }
 

@@ -1,4 +1,5 @@
 package import Cluster
+package import ClusterCache
 package import ClusterModel
 internal import ContentStore
 package import Interfaces
@@ -12,7 +13,7 @@ internal import Tasks
 ///
 /// Each node stores the records of the builds that it coordinated and replicates each to one other node, so one node's
 /// failure loses none. Each of the two remembers the other, and replicates the record again if that node is gone. Every
-/// node lists the records of all live nodes.
+/// node lists the records of all live nodes, and those in the cache bucket.
 package final class ClusterHistory: BuildHistory, NodeComponent {
     /// Reads a manifest or configuration from any node of the cluster.
     package typealias DocumentReader = @Sendable (Descriptor, _ holders: [PeerID]) async throws -> [UInt8]
@@ -33,6 +34,8 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
     let store: HistoryStore
     let peers: HistoryClient
     let own: LocalCoordinator
+    /// Nil without a cache bucket.
+    package let archive: BucketHistory?
     private let server: HistoryServer
     private let list: ClusterSummaries
     private let replicaChecks = Mutex(ReplicaCheckSchedule())
@@ -44,8 +47,9 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
     /// `readDocument` reads the manifests of exported images from whichever node built them.
     package init(
         store: HistoryStore, own: LocalCoordinator, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger,
-        readDocument: @escaping DocumentReader
+        bucket: (any CacheBucket)? = nil, readDocument: @escaping DocumentReader
     ) {
+        archive = bucket.map { BucketHistory($0, store: store) }
         self.store = store
         self.own = own
         peers = HistoryClient(dialer: dialer)
@@ -232,7 +236,13 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
 
     // MARK: All builds
 
-    package func outlines(noOlderThan age: Duration) async -> [HistoryEntry] { await list.merged(noOlderThan: age) }
+    package func outlines(noOlderThan age: Duration) async -> [HistoryEntry] {
+        guard let archive else { return await list.merged(noOlderThan: age) }
+        async let stored = archive.outlines(isCurrent: age == .zero)
+        return await HistoryMerge.merged([list.merged(noOlderThan: age), stored])
+    }
+
+    package var stateUsage: [StateLimit: Int] { [.buildRecords: store.outlines().count] }
 
     package func entries(of references: [String]) async -> [HistoryEntry] {
         var entries: [HistoryEntry] = []
@@ -241,7 +251,8 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
             entries += HistoryMerge.merged(
                 await peers.entries(of: some).map(\.answer) + [some.compactMap(store.entry(of:))])
         }
-        return entries
+        let missing = Set(references).subtracting(entries.map(\.reference))
+        return await entries + (archive?.entries(of: references.filter(missing.contains)) ?? [])
     }
 
     package func changes() -> AsyncStream<Void> { store.changes() }
@@ -252,8 +263,9 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
     }
 
     package func delete(_ reference: String, in scope: CacheScope = .root) async throws -> Bool {
-        let now = UnixTime.now()
-        let isKnownHere = try store.delete(reference, in: scope, at: now)
+        let stored = await archive?.entries(of: [reference]).first.flatMap { scope.contains($0.scope) ? $0 : nil }
+        let now = max(UnixTime.now(), (stored?.created ?? 0) &+ 1)
+        let isKnownHere = try store.delete(reference, in: scope, at: now) || stored != nil
         let build = HistoryRequest.Build.with { ($0.reference, $0.time) = (reference, now) }
         return await peers.change(.delete(build), in: scope) || isKnownHere
     }
@@ -262,6 +274,7 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
 
     package func size(of blob: Digest) async throws -> Int64? {
         if try await store.blobs.hasIntact(blob) { return try store.blobs.size(of: blob) }
+        if let bytes = await archive?.contents(of: blob) { return Int64(bytes.count) }
         guard let found = await peers.find(blob) else { return nil }
         holders.withLock { holders in
             if holders.count >= Self.holdersMax { holders.removeAll() }
@@ -273,6 +286,9 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
     package func read(_ blob: Digest, from offset: Int64, count: Int) async throws -> [UInt8] {
         if offset == 0 ? try await store.blobs.hasIntact(blob) : store.blobs.contains(blob) {
             return try store.blobs.reader(of: blob).bytes(at: offset, count: count)
+        }
+        if let bytes = await archive?.contents(of: blob) {
+            return Array(bytes.dropFirst(Int(clamping: max(0, offset))).prefix(count))
         }
         if let known = holders.withLock({ $0[blob] }),
             let bytes = try? await peers.read(blob, from: offset, count: count, at: known.holder)

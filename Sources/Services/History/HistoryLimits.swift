@@ -8,7 +8,7 @@ package import Interfaces
 /// also has hard limits for bursts of builds, and then drops the oldest records of the scopes that use the most.
 package struct HistoryLimits: Sendable, Hashable {
     /// The maximum number of entries per node, including replicas and tombstones.
-    package static let entriesMax = 5_000
+    package static let entriesMax = StateLimit.buildRecords.capacity
     /// The maximum number of pinned entries per node; they are never evicted.
     package static let pinnedMax = 1_000
     /// The maximum size of all documents, which are kept in memory.

@@ -1,6 +1,6 @@
 internal import Authorization
 package import Cluster
-internal import ClusterModel
+package import ClusterModel
 internal import Foundation
 internal import Interfaces
 package import Logging
@@ -29,6 +29,8 @@ package final class RevokedIdentities: NodeComponent {
     /// The file in which a root directory kept the list before it became a replicated map.
     private let formerPath: String
     private let logger: Logger
+
+    package var stateUsage: [StateLimit: Int] { [.revokedIdentities: map.table.entries.count] }
 
     /// Reads the list.
     ///

@@ -137,7 +137,7 @@ actor SavedImageHolders {
             let (isHolder, isDue) = (image.holders.contains(view.own), view.isDue(image.holders))
             guard isHolder || isDue, store.table[entry.key] == entry else { continue }
             // Its holders may be alive in another cluster on the same bucket.
-            guard isHolder || fetcher.bucket?.has(image) != true else { continue }
+            guard isHolder || fetcher.bucket?.mayContain(image.bucketKey) != true else { continue }
             for blob in image.blobs where isStored[blob.digest] == nil {
                 isStored[blob.digest] = blobs.facts(of: blob.digest) != nil
             }

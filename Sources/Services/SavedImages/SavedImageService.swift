@@ -105,8 +105,8 @@ package final class SavedImageService: NodeComponent {
         await checkRevocations()
     }
 
-    /// Whether the cache bucket has all blobs of an image.
-    package func isInBucket(_ image: SavedImage) -> Bool { bucket?.has(image) == true }
+    /// Whether the cache bucket has all blobs of an image, as far as `CacheBucket.mayContain` can tell.
+    package func isInBucket(_ image: SavedImage) -> Bool { bucket?.mayContain(image.bucketKey) == true }
 
     /// Records and deletes the images that have expired since a Unix time, and returns the time for the next call.
     private func expire(since earlier: Int64) -> Int64 {
@@ -172,6 +172,12 @@ package final class SavedImageService: NodeComponent {
         }
     }
 
+    package var stateUsage: [StateLimit: Int] {
+        let (entries, now) = (store.table.entries, UnixTime.seconds)
+        let blobs = entries.reduce(0) { $0 + ($1.isLive(at: now) ? $1.image.blobs.count : 0) }
+        return [.savedImages: entries.count, .savedImageBlobs: blobs]
+    }
+
     package var usage: Usage {
         let (table, live, now) = (store.table, holders.view.live, UnixTime.seconds)
         let copies = table.images(below: .root, at: now).map {
@@ -198,13 +204,14 @@ private actor ImageHandover: DrainReplicator {
 extension SavedImageService: BucketSource {
     package var bucketKind: BucketItem.Kind { .image }
 
-    package func addOffers(to round: inout UploadRound) {
+    package func addOffers(to round: inout UploadRound) async {
         let now = UnixTime.seconds
-        for entry in store.table.entries where entry.isLive(at: now) && entry.image.holders.contains(selfID) {
-            let image = entry.image
-            guard !round.bucket.has(image), image.blobs.allSatisfy({ blobs.contains($0.digest) }) else { continue }
+        let images = store.table.entries.filter { $0.isLive(at: now) && $0.image.holders.contains(selfID) }.map(\.image)
+            .filter { [round] in $0.created >= round.since || !isInBucket($0) }
+        let view = await round.bucket.lookUp(images.map(\.bucketKey))
+        for image in images where !view.has(image) && image.blobs.allSatisfy({ blobs.contains($0.digest) }) {
             var item = BucketItem(
-                .init(.image, image.root.digest), access: .init(image.scope, .secret),
+                image.bucketKey, access: .init(image.scope, .secret),
                 value: Array(image.repository.utf8), at: now)
             item.contents = image.blobs.map { .init(.blob, $0.digest) }
             // Unlike a result, it is not rebuilt on demand.
@@ -223,9 +230,13 @@ extension SavedImageService: BucketSource {
     }
 }
 
-extension CacheBucket {
+extension SavedImage {
+    var bucketKey: BucketItem.Key { .init(.image, root.digest) }
+}
+
+extension BucketView {
     func has(_ image: SavedImage) -> Bool {
-        items(.init(.image, image.root.digest)).contains {
+        self[image.bucketKey].contains {
             $0.access.scope == image.scope && $0.value.elementsEqual(image.repository.utf8) && isComplete($0)
         }
     }
@@ -324,17 +335,25 @@ extension SavedImageService: SavedImageWriter {
             let time = Int64(UnixTime.milliseconds)
             previous = images.flatMap { table.images(in: $0.repository, for: $0.scope, scopes, at: UnixTime.seconds) }
             return try evictions(toSave: images, in: table)
-                + images.map { table.entry(saving: dated($0), by: selfID, atMilliseconds: time) }
+                + images.map { table.entry(saving: dated($0, in: table), by: selfID, atMilliseconds: time) }
         }
+        var evicted = 0
         for entry in entries {
             let image = entry.image
             guard !entry.isRemoved else {
                 audit("removing", image, method: "save", by: images.first)
+                evicted += 1
                 continue
             }
             let old = previous.first { ($0.scope, $0.repository, $0.tag) == (image.scope, image.repository, image.tag) }
             let moved = image.tag == nil || old?.root.digest == image.root.digest ? nil : old?.root.digest
             audit(moved == nil ? "saving" : "moving", image, method: "save", by: image, replacing: moved)
+        }
+        if let image = entries.last?.image, case let kept = image.expires - image.created, kept < ttl(in: image.scope) {
+            warnings.append("the cluster has saved too many images, so this one expires after \(kept / 3_600) hours")
+        }
+        if evicted > 0 {
+            warnings.append("the quota for saved images is full, so this save has removed \(evicted) of the oldest")
         }
         do {
             try await store.index.publish(entries, alsoAt: images.flatMap(\.holders))
@@ -352,7 +371,7 @@ extension SavedImageService: SavedImageWriter {
 
     /// Returns the image as peers will decode it, so that all nodes have the same entry.
     private func prepared(_ image: SavedImage) throws -> SavedImage {
-        var image = dated(image)
+        var image = dated(image, in: store.table)
         if image.holders.isEmpty { image.holders = [selfID] }
         guard image.blobs.count <= SavedImageTable.blobsPerImageMax else {
             throw BuildError(
@@ -364,11 +383,15 @@ extension SavedImageService: SavedImageWriter {
         }
     }
 
-    private func dated(_ image: SavedImage) -> SavedImage {
-        let limits = scopes.applying(to: image.scope).compactMap(\.policy.savedImageTTL)
+    private func dated(_ image: SavedImage, in table: SavedImageTable) -> SavedImage {
         var image = image
         image.created = UnixTime.seconds
-        image.expires = image.created + limits.reduce(settings.ttl, min).components.seconds
+        image.expires = image.created + table.lifetime(in: image.scope, ttl: ttl(in: image.scope), scopes)
         return image
+    }
+
+    /// The configured time to live, in seconds.
+    private func ttl(in scope: CacheScope) -> Int64 {
+        scopes.applying(to: scope).compactMap(\.policy.savedImageTTL).reduce(settings.ttl, min).components.seconds
     }
 }

@@ -19,14 +19,21 @@ final class SimulatedBucket: CacheBucket, @unchecked Sendable {
         var round = UploadRound(bucket: self, since: 0, isDrain: isDrain, pins: pins)
         try? await source.addOffers(to: &round)
         for item in round.offers.flatMap(\.items) {
-            let all = items(item.key) + [item]
+            let all = (index[item.key] ?? []) + [item]
             let dropped = source.obsolete(among: all)
             index[item.key] = all.filter { !dropped.contains($0) }
         }
     }
 
-    func items(_ key: BucketItem.Key) -> [BucketItem] { index[key] ?? [] }
-    func contains(_ content: BucketItem.Key) -> Bool { true }
+    func lookUp(_ keys: [BucketItem.Key]) -> BucketView {
+        let items = keys.flatMap { index[$0] ?? [] }
+        let contents = (items.flatMap(\.contents) + keys.filter { $0.kind == .layer }).map {
+            BucketItem($0, access: .init(.root, .shared), at: 0)
+        }
+        return BucketView(items + contents)
+    }
+
+    func mayContain(_ key: BucketItem.Key) -> Bool { key.kind == .layer || index[key] != nil }
     func use(_ item: BucketItem) {}
     func catchUp() {}
     func storeRemovals() -> String? { nil }

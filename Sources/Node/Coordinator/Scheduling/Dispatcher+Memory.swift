@@ -39,7 +39,9 @@ extension Dispatcher {
         while case .failed(_, var failure) = outcome, let kill = failure.oomKill, !Task.isCancelled {
             let verdict = work.memory.killed(kill, announcedBytes: announcedBytes)
             if verdict != .repeatMove {
-                await scheduler.learn(work.vertex.name, in: work.step.build.scope, isShared: true) { $0.add(kill) }
+                await scheduler.learn(work.vertex.profileName, in: work.step.build.scope, isShared: true) {
+                    $0.add(kill)
+                }
             }
             let shortage = "the step needs more than \(kill.availableBytes >> 20) MiB of memory"
             let largest = await scheduler.largestNode(for: choices, excluding: []).map { ", and " + Self.describe($0) }
@@ -64,7 +66,7 @@ extension Dispatcher {
     func learn(from work: Work, seconds: Double, result: VertexResult) async {
         let (written, usage) = (work.writtenBytes(result), work.runs.usage)
         // Other operations take no slot, so only their coordinator needs their durations.
-        await scheduler.learn(work.vertex.name, in: work.step.build.scope, isShared: written != nil) {
+        await scheduler.learn(work.vertex.profileName, in: work.step.build.scope, isShared: written != nil) {
             $0.add(seconds: seconds, resultBytes: written ?? 0, usage: usage)
         }
     }

@@ -121,7 +121,7 @@ package final class Dispatcher: Sendable {
         (activity.build, activity.key, activity.queued) = (
             work.step.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds
         )
-        let profile = await scheduler.profile(of: work.vertex.name, in: work.step.build.scope)
+        let profile = await scheduler.profile(of: work.vertex.profileName, in: work.step.build.scope)
         work.memory = MemoryNeed(profile, limitBytes: work.step.memoryLimitBytes)
         work.step.estimate?.cpus = profile?.cpus
         (activity.scope, activity.expectedSeconds) = (work.step.build.scope, profile?.seconds)

@@ -12,7 +12,7 @@ package import Scheduler
 internal import SwiftProtobuf
 internal import Tasks
 
-/// A call that asks the owner of some steps' profiles for them.
+/// A call that asks the owner of some steps' profiles for them, or a lookup in the cache bucket.
 struct ProfileQuery: Sendable {
     struct Key: Hashable, Sendable {
         var scope: CacheScope
@@ -44,31 +44,45 @@ extension SchedulerShell: BucketSource {
         let (seconds, unknown) = queue.expected(of: graph, in: scope)
         guard !unknown.isEmpty else { return (seconds, []) }
         let now = clock.elapsed
-        queries = queries.filter { now - $0.value.since < ProfileQuery.interval }
+        queries = queries.filter { $0.value.contains { now - $0.since < ProfileQuery.interval } }
         let names = unknown.filter { queries[.init(scope: scope, name: $0)] == nil }
         guard !names.isEmpty else { return (seconds, []) }
         var asked: [ProfileQuery] = []
-        let peers = dialer.livePeerIDs
-        for (owner, names) in EstimateOwners.queries(for: names, coordinator: dialer.selfID, peers: peers) {
+        func ask(_ names: [StepName], _ fetch: @escaping @Sendable () async -> Peerbuild_Peer_V1_StepProfiles) {
             let query = ProfileQuery(since: now)
-            for name in names { queries[.init(scope: scope, name: name)] = query }
+            for name in names { queries[.init(scope: scope, name: name), default: []].append(query) }
             asked.append(query)
             jobs.start { [self] in
-                let request = Peerbuild_Peer_V1_ProfilesRequest.with {
-                    ($0.scope, $0.wanted) = (scope.path, names.flatMap(\.hashes))
-                }
-                let known = await call(request, at: owner)
+                let known = await fetch()
                 await merge(known)
                 query.answer.fulfil(!known.entries.isEmpty)
             }
         }
+        let peers = dialer.livePeerIDs
+        for (owner, names) in EstimateOwners.queries(for: names, coordinator: dialer.selfID, peers: peers) {
+            ask(names) { [self] in
+                await call(.with { ($0.scope, $0.wanted) = (scope.path, names.flatMap(\.hashes)) }, at: owner)
+            }
+        }
+        guard let bucket else { return (seconds, asked) }
+        ask(names) {
+            let keys = scope.readable.flatMap { scope in names.flatMap(\.hashes).map { Self.key(of: $0, in: scope) } }
+            let items = await bucket.lookUp(keys).items.values.joined()
+            return items.reduce(into: .init()) { try? $0.merge(serializedBytes: $1.value) }
+        }
         return (seconds, asked)
     }
+
+    private static func key(of name: UInt64, in scope: CacheScope) -> BucketItem.Key {
+        .init(.profile, Digest.of("\(scope) \(name)".utf8))
+    }
+
+    package var stateUsage: [StateLimit: Int] { [.stepProfiles: queue.profiles.count] }
 
     /// Returns the profile of a step, after a short wait for its owner if that has been asked.
     func profile(of step: String, in scope: CacheScope) async -> StepProfile? {
         let name = StepName(step)
-        if let query = queries[.init(scope: scope, name: name)], query.answer.outcome == nil {
+        for query in queries[.init(scope: scope, name: name)] ?? [] where query.answer.outcome == nil {
             let left = query.since + ProfileQuery.waitMax - clock.elapsed
             if left > .zero { _ = try? await withTimeout(left, clock: clock) { try await query.answer.value } }
         }
@@ -127,7 +141,7 @@ extension SchedulerShell: BucketSource {
     package func addOffers(to round: inout UploadRound) throws {
         for entry in queue.profiles.entries where entry.profile.updated / 1_000_000_000 >= round.since {
             let item = BucketItem(
-                .init(.profile, Digest.of("\(entry.scope) \(entry.name)".utf8)),
+                Self.key(of: entry.name, in: entry.scope),
                 version: Digest.of("\(entry.profile.updated)".utf8), access: .init(entry.scope, .shared),
                 value: try Self.message([entry]).serializedBytes(), at: entry.profile.updated / 1_000_000_000)
             round.offers.append(.init([item], cost: 0))
@@ -135,10 +149,6 @@ extension SchedulerShell: BucketSource {
     }
 
     package nonisolated func obsolete(among items: [BucketItem]) -> [BucketItem] { items.dropLast() }
-
-    package func restore(_ items: [BucketItem]) async {
-        for item in items { merge((try? .init(serializedBytes: item.value)) ?? .init()) }
-    }
 
     /// Returns no profiles if the owner does not answer.
     private nonisolated func call(
@@ -157,6 +167,7 @@ extension SchedulerShell: BucketSource {
             var profile = StepProfile()
             if entry.hasSeconds { profile.add(seconds: entry.seconds, resultBytes: entry.resultBytes) }
             profile.memoryBytes = StepUsage.clamped(bytes: entry.memoryBytes)
+            profile.memoryBytesMin = StepUsage.clamped(bytes: entry.memoryBytesMin)
             if entry.hasCpus { profile.cpus = PeerMessage.cpus(entry.cpus) }
             (profile.isMemoryGuessed, profile.updated) = (entry.memoryGuessed, min(entry.updated, .max / 2))
             queue.profiles.merge(.init(scope: scope, name: entry.name, profile: profile), of: shares.account(of: scope))
@@ -170,7 +181,7 @@ extension SchedulerShell: BucketSource {
             var item = Peerbuild_Peer_V1_StepProfiles.Entry()
             (item.scope, item.name, item.updated) = (entry.scope.path, entry.name, profile.updated)
             (item.resultBytes, item.memoryBytes) = (profile.resultBytes, profile.memoryBytes)
-            item.memoryGuessed = profile.isMemoryGuessed
+            (item.memoryGuessed, item.memoryBytesMin) = (profile.isMemoryGuessed, profile.memoryBytesMin)
             if let seconds = profile.seconds { item.seconds = seconds }
             if let cpus = profile.cpus { item.cpus = cpus }
             return item

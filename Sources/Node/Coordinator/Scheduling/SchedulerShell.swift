@@ -32,7 +32,8 @@ package actor SchedulerShell: NodeComponent {
     private let loadWatch: LoadWatch
     var queue: PlacementQueue
     /// The recent queries for profiles, by the steps that they ask about.
-    var queries: [ProfileQuery.Key: ProfileQuery] = [:]
+    var queries: [ProfileQuery.Key: [ProfileQuery]] = [:]
+    let bucket: (any CacheBucket)?
     private var count = 0
     /// The live peers at the last placement, each with its description.
     private var listed: (members: [Member], nodes: [NodeInfo]) = ([], [])
@@ -47,7 +48,7 @@ package actor SchedulerShell: NodeComponent {
         self.dialer = dialer
         self.clock = clock
         (runner, layers, slots, steps) = (executor.runner, executor.layers, executor.slots, executor.waiting)
-        (shares, jobs) = (executor.shares, executor.jobs)
+        (shares, jobs, bucket) = (executor.shares, executor.jobs, executor.records.bucket)
         peerLoads = PeerLoads(dialer: dialer, jobs: executor.jobs)
         loadWatch = LoadWatch(executor: executor, clock: clock)
         queue = PlacementQueue(coordinator: dialer.selfID)

@@ -129,7 +129,9 @@ extension SolverShell {
             sources += client.access.resolved.values
             sources += client.access.requests.sources.values
         }
-        step.sourceMark = await marks(of: sources).reduce(mark) { $0.union($1) }
+        // The pull of an image has yet to prove that its repository has the layers.
+        let isFinal = solver.vertex(id)?.source == nil
+        step.sourceMark = await marks(of: sources, isFinal: isFinal).reduce(mark) { $0.union($1) }
         guard !step.build.scope.isRoot, !step.operation.cacheMounts.isEmpty else { return }
         step.provenSources = Set(await provenSources(of: solver.builds(of: id)).sorted().prefix(Self.proofsMax))
     }
@@ -167,8 +169,8 @@ extension SolverShell {
         return (false, images.sorted { $0.description < $1.description })
     }
 
-    private func marks(of sources: [RemoteSource]) async -> [AccessMark] {
-        await sources.concurrentMap(limit: Self.checksMax) { await $0.mark }
+    private func marks(of sources: [RemoteSource], isFinal: Bool = true) async -> [AccessMark] {
+        await sources.concurrentMap(limit: Self.checksMax) { await $0.mark(isFinal: isFinal) }
     }
 }
 

@@ -32,6 +32,31 @@ extension SolverShell {
         client.isCurrent.fulfil(isCurrent)
     }
 
+    /// Whether the entry for a refreshed step may replace a result that nothing else keeps from coming back.
+    ///
+    /// `lineage` is that of the new result. Most refreshed steps have the key of a new commit, and so never had a result.
+    func mustLast(_ refresh: Invalidation, of key: CacheKey, _ lineage: Lineage, for client: Client) async -> Bool {
+        let isKnown = { [records] in records.invalidations.table.needsLastingEntry(for: key, lineage, in: refresh.scope)
+        }
+        if let lasts = isKnown() { return lasts }
+        guard client.imports.isEmpty else { return true }
+        // Once for each chain of steps.
+        let run = lineage.runs.filter { $0.generation == refresh.generation }
+        if run.count == 1, let bucket = records.bucket {
+            await bucket.catchUp()
+            var own = Lineage()
+            own[key] = run[0]
+            let mark = FoundRecord(keyOnly: Invalidation.mark(of: key), lineage: own, scope: refresh.scope)
+            guard (try? await records.add(keyOnly: [(mark, "refresh")])) != nil else { return true }
+        }
+        let found = Promise<Void>()
+        _ = await records.find(key, in: refresh.scope.readable, queriesAll: true, lookahead: nil) { record in
+            if record.result.lineage[key]?.generation ?? 0 < refresh.generation { found.fulfil(()) }
+            return false
+        }
+        return found.outcome != nil || records.bucket?.isUsable == false || Task.isCancelled || isKnown() == true
+    }
+
     /// Applies the invalidation of a vertex that has run, and leaves its publication to the end of its builds.
     func refreshed(_ id: VertexID, _ refresh: Invalidation) async {
         let builds = owners(of: id).map(\.0)

@@ -67,7 +67,7 @@ extension SolverShell {
             }
             guard let offer else { continue }
             let withEstimates = await dispatcher.scheduler.withEstimates(
-                offer, step: solver.vertex(id)?.name ?? "", in: owners.first?.1.identity.scope ?? .root)
+                offer, step: solver.vertex(id)?.profileName ?? "", in: owners.first?.1.identity.scope ?? .root)
             return handle(.remoteCacheHit(id, key: key, withEstimates))
         }
         // The build that found the lazy result has ended, and has taken its remote caches and credentials with it.

@@ -65,7 +65,7 @@ extension SolverShell {
         var work = Dispatcher.Work(
             assignment: assignment, vertex: pinned, step: step,
             parallelism: (widest.identity.id, widest.limits.stepsMax), broadcaster: broadcaster(of: id),
-            segment: assignment.rest.compactMap { solver.vertex($0)?.name },
+            segment: assignment.rest.compactMap { solver.vertex($0)?.profileName },
             prefetch: { await self.secondaryReads(of: assignment.rest.dropFirst()) })
         if assignment.node == nil {
             let segment = [vertex] + assignment.rest.compactMap { solver.vertex($0) }
@@ -107,8 +107,11 @@ extension SolverShell {
                 await dispatcher.run(work)
             }
         if replacement != nil, case .finished(_, let result, _) = outcome,
-            let refresh = result.refresh(of: assignment.key, in: build.scope)
+            var refresh = result.refresh(of: assignment.key, in: build.scope)
         {
+            if refreshes {
+                refresh.isClusterLocal = await !mustLast(refresh, of: assignment.key, result.lineage, for: client)
+            }
             await refreshed(id, refresh)
         }
         guard !Task.isCancelled else { return }

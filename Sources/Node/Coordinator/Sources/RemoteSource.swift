@@ -35,14 +35,15 @@ final class RemoteSource: Sendable {
     }
 
     /// The mark of what derives from the place.
-    var mark: AccessMark {
-        get async {
-            if let mark = known.withLock({ $0 }) { return mark }
-            let isPublic = (try? await withTimeout(Self.timeout, isPublic)) == true
-            let mark = isPublic ? AccessMark() : id.map { AccessMark(sources: [$0]) } ?? .secret
-            if !Task.isCancelled { known.withLock { $0 = mark } }
-            return mark
-        }
+    var mark: AccessMark { get async { await mark(isFinal: true) } }
+
+    /// Returns the mark; unless it `isFinal`, a private place is checked again at the next call.
+    func mark(isFinal: Bool) async -> AccessMark {
+        if let mark = known.withLock({ $0 }) { return mark }
+        let isPublic = (try? await withTimeout(Self.timeout, isPublic)) == true
+        let mark = isPublic ? AccessMark() : id.map { AccessMark(sources: [$0]) } ?? .secret
+        if !Task.isCancelled, isFinal || isPublic { known.withLock { $0 = mark } }
+        return mark
     }
 
     /// Creates the source of an image's config and layers, which its manifest may only name.

@@ -123,10 +123,16 @@ struct SourceIdentification: SourceResolver {
         found.remoteSources = metadata.remoteSources(ofImage: pinned, saved: saved)
         guard saved == nil else { return found }
         let (images, credentials) = (metadata.images, metadata.credentials(of: reader.clients))
-        let content = RemoteSource(contentOf: found.key) {
+        let proof = Lineage.marker("image that a repository has supplied", "\(pinned.name) \(found.key.digest)")
+        let content = RemoteSource(contentOf: found.key) { [records] in
             guard credentials.scope.isRoot || images.hasMirrors(reference) else { return isSupplied }
-            return await images.hasSupplied(
+            let hasProofs = await images.hasSupplied(
                 digest, of: reference, platform: platform, attributes: attributes, credentials: credentials)
+            guard records.bucket != nil, !images.hasMirrors(reference) else { return hasProofs }
+            // A node that gets the image from the bucket has no proofs, so a record stands for them.
+            guard hasProofs else { return await records.find(proof, accepts: { $0.isKeyOnly }) != nil }
+            try? await records.add(keyOnly: [(FoundRecord(keyOnly: proof, lineage: Lineage()), "pull of \(pinned)")])
+            return true
         }
         found.remoteSources.append(content)
         return found

@@ -17,6 +17,7 @@ internal import OCI
 internal import Snapshots
 internal import SwiftProtobuf
 internal import Synchronization
+internal import Tasks
 internal import Wire
 internal import Worker
 
@@ -34,13 +35,29 @@ struct NodeStatus: Sendable {
     let counters: RuntimeCounters
     let drain: DrainTracker
     let bucket: BucketService?
+    /// Fulfilled once the node has made them.
+    let components = Promise<[any NodeComponent]>()
+
+    /// The number of entries in each table that has a fixed limit.
+    func stateUsage() async -> [StateLimit: Int] {
+        var usage = [StateLimit.members: await peers.cluster.allMembers.count]
+        for component in (try? components.outcome?.get()) ?? [] {
+            usage.merge(await component.stateUsage, uniquingKeysWith: +)
+        }
+        return usage
+    }
+
+    private func nearLimits() async -> [(limit: StateLimit, count: Int)] {
+        let usage = await stateUsage()
+        return StateLimit.allCases.map { ($0, usage[$0] ?? 0) }.filter { $0.isNear($1) }
+    }
 
     func members() async -> [MemberView] {
         let current = executor.slots.current
         let keys = await peers.digests.keyCount
         let keySet = await peers.keys.keySet
         let (all, now) = await peers.cluster.membersNow
-        let stalls = peers.cluster.stalls
+        let (stalls, isNearLimit) = (peers.cluster.stalls, await !nearLimits().isEmpty)
         return all.map { member in
             var view = MemberView()
             view.name = member.name
@@ -71,6 +88,7 @@ struct NodeStatus: Sendable {
                 view.cacheKeys = UInt64(clamping: keys)
                 view.cacheBytes = UInt64(clamping: cacheSize.bytes)
                 view.conditions += bucket?.problems.map(\.condition.rawValue) ?? []
+                if isNearLimit { view.conditions.append("near-limit") }
             }
             return view
         }.sorted { ($0.name, $0.id) < ($1.name, $1.id) }
@@ -150,6 +168,9 @@ struct NodeStatus: Sendable {
         view.counters["mdns.malformed"] = await peers.discovery?.malformed ?? 0
         view.warnings = await cluster.warnings
         view.warnings += bucket?.problems.map { "node \(settings.name): \($0)" } ?? []
+        view.warnings += await nearLimits().map { limit, count in
+            "node \(settings.name): \(limit.rawValue) has \(count) of \(limit.capacity) entries; at the limit, \(limit.effect)"
+        }
         for member in await cluster.allMembers where member.isUp {
             if cluster.stalls.blames(member) {
                 view.warnings.append(

@@ -36,6 +36,7 @@ struct NodeMetrics: Sendable {
         Self.addSavings(meters, counters, to: &text)
         addDisk(sizes, meters, to: &text)
         Self.addSavedImages(node.savedImages.usage, to: &text)
+        Self.addLimits(await node.status.stateUsage(), to: &text)
         if let bucket = node.status.bucket { Self.addBucket(bucket, to: &text) }
         let teams = node.status.counters.scopes.teams
         Self.addScopes(teams.filter { CacheScope($0.key).map(viewer.sees) ?? viewer.seesAll }, to: &text)
@@ -58,6 +59,15 @@ struct NodeMetrics: Sendable {
         text.add(
             "buildkit_build_duration_seconds", "Time from the request of a build to its end.",
             [(["status": "failure"], meters.failed), (["status": "success"], meters.succeeded)])
+    }
+
+    private static func addLimits(_ usage: [StateLimit: Int], to text: inout MetricsText) {
+        let byName = { (value: (StateLimit) -> Int) in
+            Dictionary(uniqueKeysWithValues: StateLimit.allCases.map { ($0.rawValue, UInt64(value($0))) })
+        }
+        text.add(
+            "peerbuild_table_entries", "Entries of a table with a fixed limit.", by: "table", byName { usage[$0] ?? 0 })
+        text.add("peerbuild_table_limit_entries", "The limit of such a table.", by: "table", byName(\.capacity))
     }
 
     private static func addBucket(_ bucket: BucketService, to text: inout MetricsText) {

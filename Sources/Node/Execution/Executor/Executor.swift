@@ -300,6 +300,7 @@ package struct Executor: Sendable {
         let result = VertexResult(
             outputs: Self.settingCreationTime(outputs, at: now), holders: [.node(dialer.selfID)], lineage: lineage)
         let record = FoundRecord(canonicalKey: key, result: result, reads: execution.reads, scope: scope)
+        let replacesOwn = execution.refreshes && records.local(record.scopedKey) != nil
         var stored = record
         stored.sourceMark = execution.sourceMark
         try await records.add(
@@ -311,7 +312,10 @@ package struct Executor: Sendable {
             try await records.add(record, key: execution.scopedKey, aliases: [], cost: seconds, name: execution.name)
         }
         // The coordinator publishes it when the build ends; if that node has died, anti-entropy spreads it.
-        if execution.refreshes, let refresh = result.refresh(of: key, in: scope) {
+        if execution.refreshes, var refresh = result.refresh(of: key, in: scope) {
+            // If another node or the bucket has an earlier result, the coordinator's entry supersedes this one.
+            let lasts = records.invalidations.table.needsLastingEntry(for: key, lineage, in: scope)
+            refresh.isClusterLocal = !(lasts ?? replacesOwn)
             await records.invalidations.apply([refresh])
         }
         return record

@@ -51,7 +51,7 @@ package struct ExportRunner: ExportHost {
     ) async throws -> [String: String] {
         let known = ExportedBlobs(of: request, in: fetcher.bucket, loader: loader)
         defer { known?.record() }
-        if let lazy = known?.lazyRequest() {
+        if let lazy = await known?.lazyRequest() {
             var runner = self
             for layer in lazy.input.items.flatMap(\.chain.layers) where layer.isLazy {
                 // The blob of a base image can be pulled as usual.

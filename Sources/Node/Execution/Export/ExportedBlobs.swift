@@ -37,16 +37,17 @@ struct ExportedBlobs {
     }
 
     /// Returns the request with lazy layers for the known blobs that this node lacks; nil if there are none.
-    func lazyRequest() -> ExportRunner.Request? {
+    func lazyRequest() async -> ExportRunner.Request? {
         guard bucket.isUsable else { return nil }
+        let view = await bucket.lookUp(request.input.items.flatMap(\.chain.layers).filter { $0.blob == nil }.map(key))
         var changed = request
         for (index, item) in request.input.items.enumerated() {
-            changed.input.items[index].chain.layers = item.chain.layers.map { lazy($0) ?? $0 }
+            changed.input.items[index].chain.layers = item.chain.layers.map { lazy($0, in: view) ?? $0 }
         }
         return changed.input.items.map(\.chain) == request.input.items.map(\.chain) ? nil : changed
     }
 
-    private func lazy(_ layer: LayerDescriptor) -> LayerDescriptor? {
+    private func lazy(_ layer: LayerDescriptor, in view: BucketView) -> LayerDescriptor? {
         var result: LayerDescriptor
         if let blob = layer.blob, let diffID = layer.diffID {
             guard !layer.isLazy, !loader.snapshots.contains(layer.id), !BlobOrigin.all(of: blob).isEmpty else {
@@ -55,7 +56,7 @@ struct ExportedBlobs {
             result = LayerDescriptor(lazy: blob, diffID: diffID)
         } else {
             guard layer.created != nil, packed(layer).map({ loader.content.contains($0.blob.digest) }) != true,
-                let item = bucket.items(key(of: layer)).last,
+                let item = view[key(of: layer)].last,
                 let known = try? JSONDecoder().decode(LayerBlobIndex.Packed.self, from: Data(item.value))
             else { return nil }
             bucket.use(item)
@@ -74,7 +75,7 @@ struct ExportedBlobs {
                 key(of: layer), version: made.blob.digest, access: .init(request.build.scope, .secret),
                 value: Array(json), at: UnixTime.seconds)
             item.contents = [.init(.layer, layer.id)]
-            bucket.use(bucket.items(item.key).first { $0.version == item.version } ?? item)
+            bucket.use(item)
         }
     }
 }

@@ -1,6 +1,7 @@
 internal import ClusterCache
 package import ClusterModel
 internal import Foundation
+internal import OCI
 internal import Sodium
 
 /// The key of a bucket: the secret from which all others derive, or a read-only key for some scopes.
@@ -76,11 +77,46 @@ package struct BucketKey: Sendable {
         return KeyedHash.hash(
             Array("bucket items \(access.level.rawValue) \(access.scope.path)".utf8), key: master.secret)
     }
+
+    /// What a read-only key can decrypt; empty for the bucket's own key.
+    var readOnlyAccesses: [BucketItem.Access] { Array(readable.keys) }
+
+    func cipher(toWrite access: BucketItem.Access) throws -> FrameCipher {
+        guard signer != nil, let secret = secret(for: access) else { preconditionFailure("a read-only key writes") }
+        return try FrameCipher(secret)
+    }
+
+    /// Decrypts a frame, or throws `CodecError`; returns no bytes if this key may not read it.
+    func open(_ frame: ArraySlice<UInt8>, for access: BucketItem.Access) throws -> [UInt8] {
+        try secret(for: access).map { try FrameCipher($0).open(frame, bytesMax: IndexFile.bytesMax) } ?? []
+    }
+
+    /// Returns a signature of a part of the index and of its name, followed by that part.
+    func signing(_ bytes: [UInt8], as name: String) -> [UInt8] {
+        (signer?.sign(Self.signedText(name, bytes[...])) ?? []) + bytes
+    }
+
+    /// Returns the part that `signing` was given, or throws `CodecError`.
+    func verifying(_ signed: ArraySlice<UInt8>, as name: String) throws -> ArraySlice<UInt8> {
+        let (signature, bytes) = (
+            signed.prefix(NodeIdentity.signatureBytes), signed.dropFirst(NodeIdentity.signatureBytes)
+        )
+        guard NodeIdentity.verify(Array(signature), of: Self.signedText(name, bytes), publicKey: publicKey) else {
+            throw CodecError.invalid(field: "signature")
+        }
+        return bytes
+    }
+
+    private static func signedText(_ name: String, _ bytes: ArraySlice<UInt8>) -> [UInt8] {
+        Array("peerbuild index \(name) \(bytes.withUnsafeBytes { Digest.of($0) })".utf8)
+    }
 }
 
 extension BucketItem.Access {
     /// What every key of the bucket can read.
     static let everybody = Self(.root, .shared)
+    /// What no read-only key can read.
+    static let writers = Self(.root, .secret)
 
     func encode(to writer: inout ByteWriter) {
         writer.append(text: scope.path)

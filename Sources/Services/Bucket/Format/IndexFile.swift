@@ -1,7 +1,6 @@
 package import ClusterCache
 internal import ClusterModel
 internal import OCI
-internal import Sodium
 
 /// One object of the index, which is the union of all such objects; see docs/dev/formats.md.
 package struct IndexFile: Hashable, Sendable {
@@ -23,7 +22,10 @@ package struct IndexFile: Hashable, Sendable {
         package var description: String { "\(format)-\(fingerprint)-\(String(id, radix: 16)).\(kind.rawValue)" }
     }
 
+    /// The format of packs, and of files that contain their items.
     static let format = 1
+    /// The format of files with a `table`, which version 0.2.0 refuses.
+    static let tableFormat = 2
     static let bytesMax = 256 << 20
     /// Items are compressed in sections of about this size.
     private static let sectionBytes = 4 << 20
@@ -38,21 +40,16 @@ package struct IndexFile: Hashable, Sendable {
     var lost: [UInt64: Int64] = [:]
     /// Without those that the reader's key cannot decrypt.
     package var items: [BucketItem] = []
+    /// The directory of further items, which are in other objects.
+    var table: IndexTable?
+
+    /// The size of all its items before compression.
+    var itemBytes: Int64 { items.reduce(table?.totals.itemBytes ?? 0) { $0 + Int64($1.encodedBytes) } }
 
     /// Returns the object: a signature of its name and of the frame that follows it.
     func sealed(as name: Name, with key: BucketKey) throws -> [UInt8] {
-        func cipher(_ access: BucketItem.Access) throws -> FrameCipher {
-            guard key.signer != nil, let secret = key.secret(for: access) else {
-                preconditionFailure("a read-only key writes \(name)")
-            }
-            return try FrameCipher(secret)
-        }
-        let frame = try cipher(.everybody).seal(encoded { try cipher($0).seal($1) })
-        return (key.signer?.sign(Self.signedText(name, frame[...])) ?? []) + frame
-    }
-
-    private static func signedText(_ name: Name, _ frame: ArraySlice<UInt8>) -> [UInt8] {
-        Array("peerbuild index \(name) \(frame.withUnsafeBytes { Digest.of($0) })".utf8)
+        let plain = try encoded { try key.cipher(toWrite: $0).seal($1) }
+        return key.signing(try key.cipher(toWrite: .everybody).seal(plain), as: name.description)
     }
 
     /// Returns the plain form, in which `seal` has encrypted each section of items.
@@ -64,7 +61,7 @@ package struct IndexFile: Hashable, Sendable {
             writer.append(entry.key)
             writer.append(number: entry.value)
         }
-        for (access, items) in Dictionary(grouping: items, by: \.access) {
+        for (access, items) in Dictionary(grouping: items + (table?.items ?? []), by: \.access) {
             var section = ByteWriter()
             for (position, item) in items.enumerated() {
                 item.encode(to: &section)
@@ -80,16 +77,8 @@ package struct IndexFile: Hashable, Sendable {
 extension IndexFile {
     /// Verifies and decrypts an object, or throws `CodecError`.
     init(opening bytes: [UInt8], named name: Name, with key: BucketKey) throws {
-        func open(_ access: BucketItem.Access, _ frame: ArraySlice<UInt8>) throws -> [UInt8] {
-            try key.secret(for: access).map { try FrameCipher($0).open(frame, bytesMax: Self.bytesMax) } ?? []
-        }
-        let (signature, frame) = (
-            bytes.prefix(NodeIdentity.signatureBytes), bytes.dropFirst(NodeIdentity.signatureBytes)
-        )
-        guard NodeIdentity.verify(Array(signature), of: Self.signedText(name, frame), publicKey: key.publicKey) else {
-            throw CodecError.invalid(field: "signature")
-        }
-        try self.init(decoding: open(.everybody, frame)) { try open($0, $1[...]) }
+        let frame = try key.verifying(bytes[...], as: name.description)
+        try self.init(decoding: key.open(frame, for: .everybody)) { try key.open($1[...], for: $0) }
     }
 
     /// Reads the plain form; `open` decrypts a section, or returns no bytes to skip it.
@@ -102,9 +91,12 @@ extension IndexFile {
             try reader.readList { (try $0.read(UInt64.self), try $0.readNumber()) }, uniquingKeysWith: min)
         while reader.remaining > 0 {
             let access = try BucketItem.Access(from: &reader)
-            var section = ByteReader(try open(access, reader.readBlock("section", limit: bytes.count)))
-            while section.remaining > 0 { items.append(try BucketItem(from: &section, access: access)) }
+            let section = try open(access, reader.readBlock("section", limit: bytes.count))
+            items += try BucketItem.list(decoding: section, access: access)
         }
+        guard items.contains(where: { $0.key.kind == .table }) else { return }
+        table = try IndexTable(items)
+        items.removeAll { $0.key.kind == .table }
     }
 }
 
@@ -121,12 +113,18 @@ extension IndexFile.Name {
 }
 
 extension BucketItem {
-    /// About the memory that it takes in an index.
-    var footprint: Int { 400 + value.count + 40 * contents.count + 32 * writers.count }
+    /// About the size of its encoding.
+    var encodedBytes: Int { 88 + value.count + 33 * contents.count + 16 * writers.count }
 
-    fileprivate func encode(to writer: inout ByteWriter) {
+    static func list(decoding bytes: [UInt8], access: Access) throws -> [BucketItem] {
+        var (reader, items) = (ByteReader(bytes), [BucketItem]())
+        while reader.remaining > 0 { items.append(try BucketItem(from: &reader, access: access)) }
+        return items
+    }
+
+    func encode(to writer: inout ByteWriter) {
         writer.append(list: [key] + contents) { writer, key in
-            writer.append(key.kind.rawValue)
+            writer.append((key.kind == .build ? .export : key.kind).rawValue)
             writer.append(key.name)
         }
         writer.append(version)
@@ -138,10 +136,11 @@ extension BucketItem {
         }
     }
 
-    fileprivate init(from reader: inout ByteReader, access: Access) throws {
+    private init(from reader: inout ByteReader, access: Access) throws {
         let keys = try reader.readList { reader in
             guard let kind = Kind(rawValue: try reader.read()) else { throw CodecError.invalid(field: "kind") }
-            return Key(kind, try reader.readDigest())
+            let name = try reader.readDigest()
+            return Key(kind == .export && name.bytes.starts(with: Key.buildPrefix) ? .build : kind, name)
         }
         guard let key = keys.first else { throw CodecError.invalid(field: "key") }
         self.init(

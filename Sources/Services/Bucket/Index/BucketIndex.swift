@@ -4,6 +4,8 @@ internal import OCI
 
 /// A node's view of the bucket: the union of the index files that it may use; it does no I/O.
 ///
+/// Recent items are in the files themselves. The others are in tables, of which a node has only the directories.
+///
 /// Every file names the files of removals that its writer had read. If one of those is gone and no other replaces it,
 /// nobody can tell what it removed. Only the files whose writers knew of that loss are then usable.
 struct BucketIndex: Sendable {
@@ -20,15 +22,29 @@ struct BucketIndex: Sendable {
     private(set) var vanished: Set<Name> = []
     /// See `IndexFile.lost`.
     private(set) var lost: [UInt64: Int64] = [:]
-    /// Each list is sorted oldest first.
-    private(set) var items: [BucketItem.Key: [BucketItem]] = [:]
-    /// The size of each pack that an item names.
+    /// The tables in which a reader has found a bad block.
+    var damagedTables: Set<Name> = []
+    /// The items that are not in tables.
+    private(set) var recent = BucketView()
+    private(set) var tables: [Name: IndexTable] = [:]
+    /// The size of each pack that a recent item names.
     private(set) var packs: [UInt64: Int64] = [:]
     private(set) var lostPacks: Set<UInt64> = []
-    /// The sum of `BucketItem.footprint`.
-    private(set) var footprint = 0
+    /// An item that was used since it entered a table counts twice, but its packs do not.
+    private(set) var totals = IndexTable.Totals()
 
-    var bytes: Int64 { packs.values.reduce(0, +) }
+    /// The usable files that have items or a table.
+    var itemFiles: [Name: IndexFile] { files.filter { $0.key.kind != .removals && isUsable($0.value) } }
+
+    /// Returns the size of the packs that some files add to the bucket.
+    func packBytes(of names: [Name]) -> Int64 {
+        // A use repeats the item of a layer, with the time of its upload.
+        let counted = tables.keys.compactMap { files[$0]?.created }.max() ?? .min
+        let items = names.compactMap { files[$0] }.filter(isUsable).flatMap(\.items).filter { $0.created >= counted }
+        // All but the first pack of a layer are those of its base.
+        let new = Set(items.flatMap { tables.isEmpty ? $0.packs[...] : $0.packs.prefix(1) })
+        return new.reduce(0) { $0 + $1.bytes } + names.reduce(0) { $0 + (tables[$1]?.totals.packBytes ?? 0) }
+    }
 
     func names(_ kind: Name.Kind) -> [Name] { files.keys.filter { $0.kind == kind }.sorted { $0.id < $1.id } }
 
@@ -58,10 +74,18 @@ struct BucketIndex: Sendable {
         lost = required.filter { !present.contains($0.key) }
 
         let onlyGrows = Set(lost.keys) == formerLost && former.keys.allSatisfy { files[$0] != nil }
-        if !onlyGrows { (items, packs, lostPacks, footprint) = ([:], [:], [], 0) }
+        guard !onlyGrows || !read.isEmpty else { return }
+        if !onlyGrows { (recent, packs, lostPacks) = (BucketView(), [:], []) }
         for (name, file) in onlyGrows ? read : files where name.kind != .removals && isUsable(file) {
             for item in file.items { insert(item) }
         }
+        tables = itemFiles.compactMapValues(\.table)
+        damagedTables.formIntersection(tables.keys)
+        totals = tables.values.map(\.totals).reduce(IndexTable.Totals(), +)
+        for items in recent.items.values {
+            for (index, item) in items.enumerated() { totals.add(item, isNewKey: index == 0) }
+        }
+        totals.packBytes = packBytes(of: Array(itemFiles.keys))
     }
 
     /// Adds a file that this node has written.
@@ -70,15 +94,8 @@ struct BucketIndex: Sendable {
             listed: damaged.union(files.keys).subtracting(vanished).union([name]), read: [name: file], at: file.created)
     }
 
-    mutating func insert(_ item: BucketItem) {
-        var list = items.removeValue(forKey: item.key) ?? []
-        defer { items[item.key] = list.sorted { ($0.created, $0.version) < ($1.created, $1.version) } }
-        if let known = list.firstIndex(where: { $0.id == item.id }) {
-            list[known].created = min(list[known].created, item.created)
-            return list[known].lastUsed = max(list[known].lastUsed, item.lastUsed)
-        }
-        list.append(item)
-        footprint += item.footprint
+    private mutating func insert(_ item: BucketItem) {
+        recent.insert(item)
         for pack in item.packs { packs[pack.id] = pack.bytes }
         var reader = ByteReader(item.value)
         if item.key.kind == .lostPack, let id = try? reader.read(UInt64.self) { lostPacks.insert(id) }
@@ -94,25 +111,16 @@ struct BucketIndex: Sendable {
         return IndexFile(created: now, replaces: Array(replaced.prefix(Self.replacedMax)), lost: lost)
     }
 
-    /// Returns the oldest upload of a layer or blob of which no pack is lost.
-    func content(_ key: BucketItem.Key, access: BucketItem.Access? = nil) -> BucketItem? {
-        items[key]?.first {
-            access ?? $0.access == $0.access && (lostPacks.isEmpty || lostPacks.isDisjoint(with: $0.packs.map(\.id)))
-        }
-    }
-
-    /// Whether the index has an item and its contents, with a last use that is less than `slack` seconds earlier.
-    func has(_ item: BucketItem, slack: Int64) -> Bool {
-        items[item.key]?.contains { $0.id == item.id && $0.lastUsed > item.lastUsed - slack } == true
-            && item.contents.allSatisfy { content($0, access: item.access) != nil }
+    /// Whether an item is no layer or blob, or one of which no pack is lost; `damaged` are further lost packs.
+    func isIntact(_ item: BucketItem, except damaged: Set<UInt64>) -> Bool {
+        lostPacks.isEmpty && damaged.isEmpty
+            || !item.packs.contains { lostPacks.contains($0.id) || damaged.contains($0.id) }
     }
 }
 
 extension BucketItem {
-    var isContent: Bool { key.kind == .layer || key.kind == .blob }
-
     /// The packs of a layer or a blob.
-    var packs: [Pack] { isContent ? (try? Pack.decode(value)) ?? [] : [] }
+    var packs: [Pack] { key.isContent ? (try? Pack.decode(value)) ?? [] : [] }
 
     /// Returns the item that keeps all nodes from using a pack.
     static func lost(pack: UInt64, at now: Int64) -> BucketItem {

@@ -12,8 +12,6 @@ internal import Tasks
 /// Reads and writes the index files, and exchanges the replicated maps with them: the shell of `BucketIndex`.
 final class IndexStore: Sendable {
     static let prefix = "index/"
-    /// More files of one kind are merged, so that a new node reads the index in a few round trips.
-    static let filesMax = 24
     /// A listing is repeated if another node has merged some of its files meanwhile.
     private static let listingsMax = 4
     /// The maps that read-only keys need; all others are encrypted like secrets.
@@ -32,14 +30,17 @@ final class IndexStore: Sendable {
     /// Fulfilled when the first listing has arrived or failed.
     let hasResponded = Promise<Void>()
     private let objects: ObjectStore
+    private let tables: TableStore
     private let key: BucketKey
+    private let recentBytesMax: Int64
     private let maps: ReplicatedMaps
     private let state = Mutex(State())
     private let updating = KeyedLock<NoKey>()
     private let storingRemovals = KeyedLock<NoKey>()
 
-    init(objects: ObjectStore, key: BucketKey, maps: ReplicatedMaps) {
-        (self.objects, self.key, self.maps) = (objects, key, maps)
+    init(objects: ObjectStore, key: BucketKey, maps: ReplicatedMaps, recentBytesMax: Int64) {
+        (self.objects, self.key, self.maps, self.recentBytesMax) = (objects, key, maps, recentBytesMax)
+        tables = TableStore(objects: objects, key: key)
     }
 
     var current: BucketIndex { state.withLock(\.index) }
@@ -76,7 +77,7 @@ final class IndexStore: Sendable {
     /// Returns the sizes of the files of this key.
     private func list() async throws -> [IndexFile.Name: Int64] {
         let listed = try await objects.list(Self.prefix)
-        if let newer = listed.first(where: { Int($0.name.prefix { $0 != "-" }) ?? 0 > IndexFile.format }) {
+        if let newer = listed.first(where: { Int($0.name.prefix { $0 != "-" }) ?? 0 > IndexFile.tableFormat }) {
             throw BucketError(
                 .newerFormat,
                 "\(Self.prefix + newer.name) in the cache bucket has a newer format, so the bucket is not used",
@@ -133,13 +134,82 @@ final class IndexStore: Sendable {
     ) async throws {
         var file = index.newFile(at: UnixTime.seconds, replacesRemovals: kind == .removals && !old.isEmpty)
         file.items = items
-        let name = IndexFile.Name(fingerprint: key.fingerprint, id: RandomBytes.seed(), kind: kind)
+        try await write(file, as: newName(kind), replacing: old)
+    }
+
+    private func newName(_ kind: IndexFile.Name.Kind) -> IndexFile.Name {
+        IndexFile.Name(fingerprint: key.fingerprint, id: RandomBytes.seed(), kind: kind)
+    }
+
+    private func write(_ file: IndexFile, as name: IndexFile.Name, replacing old: [IndexFile.Name]) async throws {
         let sealed = try await BlockingThread.run { [file, key] in try file.sealed(as: name, with: key) }
         try await objects.write(Self.prefix + name.description, sealed)
         try await updating.withLock { try await apply([name: file]) { [file] in $0.add(file, named: name) } }
         guard !old.isEmpty else { return }
         try await objects.delete(old.map { Self.prefix + $0.description })
         try await refresh()
+    }
+
+    // MARK: Tables
+
+    /// Returns the items of some keys; a layer or blob with a pack that is lost or `damaged` is left out.
+    ///
+    /// Without `readsTables`, it returns only the recent ones.
+    func items(of keys: Set<BucketItem.Key>, damaged: Set<UInt64>, readsTables: Bool) async throws -> [BucketItem] {
+        for _ in 0..<Self.listingsMax {
+            let index = current
+            do {
+                let stored = try await tables.items(
+                    of: keys, in: readsTables ? index.tables : [:], damaged: index.damagedTables)
+                return (stored + keys.flatMap { index.recent[$0] }).filter { index.isIntact($0, except: damaged) }
+            } catch let damage as TableStore.Damage {
+                // Usually another node has replaced the table.
+                try await refresh()
+                try await updating.withLock {
+                    state.withLock {
+                        if $0.index.tables[damage.table] != nil { $0.index.damagedTables.insert(damage.table) }
+                    }
+                }
+            }
+        }
+        return []
+    }
+
+    /// Passes all items to `body`, in parts that are ordered by position.
+    func scan(_ index: BucketIndex, _ body: (BucketView) async throws -> Void) async throws {
+        let files = index.itemFiles
+        try await tables.scan(files, by: IndexTable(for: files.values)) { part, _ in try await body(part) }
+    }
+
+    /// Replaces files of the view `index`, from a Unix time, with one that has the items that `select` returns.
+    ///
+    /// `select` gets them as `scan` does. `packBytes` is as in `IndexTable.Totals`.
+    func rewrite(
+        _ old: [IndexFile.Name], of index: BucketIndex, as kind: IndexFile.Name.Kind, at time: Int64, packBytes: Int64,
+        select: @escaping @Sendable (BucketView) -> [BucketItem]
+    ) async throws {
+        let files = index.itemFiles.filter { old.contains($0.key) }
+        var (file, name) = (index.newFile(at: time), newName(kind))
+        if files.values.reduce(0, { $0 + $1.itemBytes }) > recentBytesMax {
+            name.format = IndexFile.tableFormat
+            file.table = try await tables.write(files, as: name) { select($0).filter { $0.key.kind != .lostPack } }
+            file.table?.totals.packBytes = packBytes
+            // Every lookup needs these.
+            file.items = select(BucketView(files.values.flatMap(\.items).filter { $0.key.kind == .lostPack }))
+        } else {
+            try await tables.scan(files, by: IndexTable(for: files.values)) { part, _ in file.items += select(part) }
+        }
+        // A table that another node has replaced meanwhile has looked empty.
+        if files.values.contains(where: { $0.table != nil }) {
+            try await refresh()
+            guard files.keys.allSatisfy({ current.files[$0] != nil }) else {
+                throw BucketError(
+                    .unreachable, "another node has changed the index of the cache bucket meanwhile",
+                    remedy: "try again")
+            }
+        }
+        try await write(file, as: name, replacing: old)
+        try await tables.delete(index.files.filter { old.contains($0.key) }.compactMapValues(\.table))
     }
 
     // MARK: Removals
@@ -179,7 +249,7 @@ final class IndexStore: Sendable {
             writer.append(list: new) { $0.appendBlock($1) }
             return BucketItem(
                 .init(.mapEntries, Digest.of(map.utf8)),
-                access: Self.publicMaps.contains(map) ? .everybody : .init(.root, .secret),
+                access: Self.publicMaps.contains(map) ? .everybody : .writers,
                 value: writer.bytes, at: UnixTime.seconds)
         }
     }

@@ -12,7 +12,7 @@ package struct MountHolder: ReplicatedEntry, Hashable {
     }
 
     /// The size of the map, about 3 MB.
-    static let countMax = 8_192
+    static let countMax = StateLimit.cacheMountHolders.capacity
     private static let projectsMax = 32
 
     package let key: Key

@@ -896,6 +896,9 @@ package nonisolated struct Peerbuild_Peer_V1_StepProfiles: Sendable {
 
     package var updated: Int64 = 0
 
+    /// 0 if unknown.
+    package var memoryBytesMin: Int64 = 0
+
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
@@ -4704,7 +4707,7 @@ nonisolated extension Peerbuild_Peer_V1_StepProfiles: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_StepProfiles.Entry: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_StepProfiles.protoMessageName + ".Entry"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}name\0\u{1}seconds\0\u{3}result_bytes\0\u{3}memory_bytes\0\u{3}memory_guessed\0\u{1}cpus\0\u{1}updated\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}name\0\u{1}seconds\0\u{3}result_bytes\0\u{3}memory_bytes\0\u{3}memory_guessed\0\u{1}cpus\0\u{1}updated\0\u{3}memory_bytes_min\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4720,6 +4723,7 @@ nonisolated extension Peerbuild_Peer_V1_StepProfiles.Entry: SwiftProtobuf.Messag
       case 6: try { try decoder.decodeSingularBoolField(value: &self.memoryGuessed) }()
       case 7: try { try decoder.decodeSingularDoubleField(value: &self._cpus) }()
       case 8: try { try decoder.decodeSingularInt64Field(value: &self.updated) }()
+      case 9: try { try decoder.decodeSingularInt64Field(value: &self.memoryBytesMin) }()
       default: break
       }
     }
@@ -4754,6 +4758,9 @@ nonisolated extension Peerbuild_Peer_V1_StepProfiles.Entry: SwiftProtobuf.Messag
     if self.updated != 0 {
       try visitor.visitSingularInt64Field(value: self.updated, fieldNumber: 8)
     }
+    if self.memoryBytesMin != 0 {
+      try visitor.visitSingularInt64Field(value: self.memoryBytesMin, fieldNumber: 9)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4766,6 +4773,7 @@ nonisolated extension Peerbuild_Peer_V1_StepProfiles.Entry: SwiftProtobuf.Messag
     if lhs.memoryGuessed != rhs.memoryGuessed {return false}
     if lhs._cpus != rhs._cpus {return false}
     if lhs.updated != rhs.updated {return false}
+    if lhs.memoryBytesMin != rhs.memoryBytesMin {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -71,7 +71,7 @@ package struct BlobFetcher: Sendable {
     let hasClusterKey: Bool
     private let downloads = Downloads()
     /// Has the blobs of saved images.
-    let bucket: (any CacheBucket)?
+    package let bucket: (any CacheBucket)?
 
     package init(
         content: ContentStore, proofs: BlobProofs, dialer: any PeerDialer, counters: RuntimeCounters,

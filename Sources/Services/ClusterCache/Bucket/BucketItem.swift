@@ -21,6 +21,10 @@ package struct BucketItem: Hashable, Sendable {
         case lostPack
         /// Entries of a replicated map.
         case mapEntries
+        /// The directory of an index table.
+        case table
+        /// A record of the build history.
+        case build
     }
 
     package struct Key: Hashable, Sendable {
@@ -28,6 +32,15 @@ package struct BucketItem: Hashable, Sendable {
         package let name: Digest
 
         package init(_ kind: Kind, _ name: Digest) { (self.kind, self.name) = (kind, name) }
+
+        /// The start of the names of the kind `build`, which is stored as `export` because version 0.2.0 lacks it.
+        package static let buildPrefix = Array("pb-build".utf8)
+
+        /// Creates a key of the kind `build`.
+        package init(build text: String) {
+            let hash = Digest.of(text.utf8)
+            self.init(.build, Digest(bytes: Self.buildPrefix + hash.bytes.dropFirst(Self.buildPrefix.count)) ?? hash)
+        }
     }
 
     /// Who may read an item; each value has an encryption key of its own.

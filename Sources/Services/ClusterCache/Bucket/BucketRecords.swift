@@ -5,21 +5,24 @@ internal import ClusterModel
 package import OCI
 package import Solver
 internal import SwiftProtobuf
+internal import Synchronization
 internal import Tasks
 
 /// Chooses the cache records of this node that are worth a place in the bucket.
-package struct BucketRecords: BucketSource {
+package final class BucketRecords: BucketSource {
     /// A result stays out if its steps make its layers faster than this, at which a download would be no gain.
     private static let bytesPerSecond = 200e6
     /// Up to this size it is stored anyway, because a step that runs again makes all later ones run too.
     private static let smallBytesMax: Int64 = 64 << 20
-    /// The most records of one round; the index has no room for many more.
+    /// The most records of one round, which has them all in memory.
     private static let recordsMax = 20_000
     private static let aliasesMax = 4
 
     package let bucketKind = BucketItem.Kind.record
     private let store: RecordStore
     private let records: RecordIndex
+    /// The latest horizon that spares all valid records which the running garbage collection has seen.
+    private let horizon = Mutex(Int64.max)
 
     package init(store: RecordStore, records: RecordIndex) {
         self.store = store
@@ -27,23 +30,34 @@ package struct BucketRecords: BucketSource {
     }
 
     package func addOffers(to round: inout UploadRound) async throws {
-        round = try await BlockingThread.run { [round] in
-            var round = round
-            let bucket = round.bucket
-            let (used, lost) = (try used(since: round.since), round.removalsLost)
-            let safe = used.filter {
-                !$0.lineage.runs.contains { $0.id > Lineage.Run.remote && $0.id / 1_000_000_000 < lost }
+        let (since, lost) = (round.since, round.removalsLost)
+        let used = try await BlockingThread.run { try self.used(since: since) }
+        let safe = used.filter {
+            !$0.lineage.runs.contains { $0.id > Lineage.Run.remote && $0.id / 1_000_000_000 < lost }
+        }
+        if used.count >= Self.recordsMax || safe.count < used.count { round.isPartial = true }
+        let view = await round.bucket.lookUp(
+            safe.flatMap { [.init(.record, $0.key.digest)] + $0.outputs.layers.map { .init(.layer, $0.id) } })
+        round.offers += try await BlockingThread.run {
+            try Self.worthStoring(safe, isStored: { view.contains(.init(.layer, $0)) }).map {
+                UploadRound.Offer(try self.items(of: $0, in: view), cost: $0.cost)
             }
-            if used.count >= Self.recordsMax || safe.count < used.count { round.isPartial = true }
-            for record in Self.worthStoring(safe, isStored: { bucket.contains(.init(.layer, $0)) }) {
-                round.offers.append(.init(try items(of: record, in: bucket), cost: record.cost))
-            }
-            return round
         }
     }
 
     package func obsolete(among items: [BucketItem]) -> [BucketItem] {
-        items.filter { item in FoundRecord(item).map { records.isValid($0, in: $0.scope) } != true }
+        items.filter { item in
+            guard let record = FoundRecord(item), records.isValid(record, in: record.scope) else { return true }
+            let spared = min(record.result.lineage.latestHorizon, record.reads.latestHorizon)
+            horizon.withLock { $0 = min($0, spared) }
+            return false
+        }
+    }
+
+    /// Replaces the invalidations that are older than the configured age, and than all results, with a horizon.
+    package func collected(unusedSince: Int64) async {
+        let spared = horizon.withLock { exchange(&$0, with: .max) }
+        await records.invalidations.forget(through: min(spared, max(0, unusedSince) * 1_000_000_000))
     }
 
     /// Returns the valid records that were used since a time, and those that they were built on.
@@ -78,13 +92,13 @@ package struct BucketRecords: BucketSource {
         }
     }
 
-    private func items(of record: CacheRecord, in bucket: any CacheBucket) throws -> [BucketItem] {
+    private func items(of record: CacheRecord, in view: BucketView) throws -> [BucketItem] {
         var found = FoundRecord(record, holders: [])
         let version = found.bucketVersion
         // A record does not name the private sources of its graph, so only its executor knows that there were none.
         let access =
             record.sourceMark.map { BucketItem.Access(record.scope, mark: $0.union(record.lineage.accessMark)) }
-            ?? bucket.items(.init(.record, record.key.digest)).filter { $0.version == version }.map(\.access).min {
+            ?? view[.init(.record, record.key.digest)].filter { $0.version == version }.map(\.access).min {
                 $0.level.rawValue < $1.level.rawValue
             }
             ?? .init(record.scope, .secret)

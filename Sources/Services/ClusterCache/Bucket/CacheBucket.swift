@@ -1,5 +1,6 @@
 package import Cluster
 package import ClusterModel
+package import ContentStore
 package import OCI
 package import Snapshots
 internal import Tasks
@@ -14,10 +15,12 @@ package protocol CacheBucket: AnyObject, Sendable {
     var isReadOnly: Bool { get }
     /// Whether the last upload of a drain has left nothing behind.
     var hasDrained: Bool { get }
-    /// Returns the items of a key, oldest first, also if the bucket is not usable or their contents are lost.
-    func items(_ key: BucketItem.Key) -> [BucketItem]
-    /// Whether the index lists a layer or blob, and no reader has found it damaged.
-    func contains(_ content: BucketItem.Key) -> Bool
+    /// Returns the items of some keys, and the intact layers and blobs that they need.
+    ///
+    /// It reads parts of the index's tables only while the bucket is usable; a failure makes it unusable.
+    func lookUp(_ keys: [BucketItem.Key]) async -> BucketView
+    /// Whether the bucket has a complete item of a key, without a request; a large index errs towards true in 2 % of cases.
+    func mayContain(_ key: BucketItem.Key) -> Bool
     /// Records the use of an item with the next upload, or adds an export, which gets the readers of its layer.
     func use(_ item: BucketItem)
 
@@ -37,10 +40,6 @@ package protocol CacheBucket: AnyObject, Sendable {
     func read(blob: Digest, to sink: ([UInt8]) throws -> Void) async throws
 }
 
-extension CacheBucket {
-    package func isComplete(_ item: BucketItem) -> Bool { item.contents.allSatisfy(contains) }
-}
-
 /// A service that keeps one kind of item in the bucket.
 package protocol BucketSource: Sendable {
     var bucketKind: BucketItem.Kind { get }
@@ -48,12 +47,12 @@ package protocol BucketSource: Sendable {
     func addOffers(to round: inout UploadRound) async throws
     /// Returns those complete items of one key, which are sorted oldest first, that nothing will use again.
     func obsolete(among items: [BucketItem]) -> [BucketItem]
-    /// Receives the items that are new in the index, for a service that does not look them up.
-    func restore(_ items: [BucketItem]) async
+    /// Follows a garbage collection, in which `obsolete` has seen all items; the configured age ends at that Unix second.
+    func collected(unusedSince: Int64) async
 }
 
 extension BucketSource {
-    package func restore(_ items: [BucketItem]) async {}
+    package func collected(unusedSince: Int64) async {}
 }
 
 /// What the sources of a node offer for one upload.
@@ -65,6 +64,8 @@ package struct UploadRound: Sendable {
         package var cost: Double
         /// A layer in the bucket that has most of the same chunks, and whose packs the items' readers may read.
         package var base: Digest?
+        /// The store that has the items' blobs, unless it is the node's main one.
+        package var blobs: ContentStore?
 
         package init(_ items: [BucketItem], cost: Double, base: Digest? = nil) {
             (self.items, self.cost, self.base) = (items, cost, base)

@@ -131,13 +131,22 @@ package actor GarbageCollector {
         let account = scopes.account(of: scope)
         return ScopeDiskAccount(
             owner: scopes.owner(of: scope), untrustedTenant: account.isUntrusted ? account.tenant : nil,
-            limits: isLimited ? byteLimits(of: scope) : [:], collector: self)
+            shares: isLimited ? byteLimits(of: scope) : [:], borrower: DiskLedger.borrower(of: scope, scopes),
+            collector: self)
     }
 
     /// Returns the limits of a scope's work that starts now.
     package nonisolated func byteLimits(of scope: CacheScope) -> [DiskOwner: Int64] {
         let total = disk()?.total ?? 0
         return ledger.withLock { $0.limits(of: scope, scopes, limits, on: total) }
+    }
+
+    /// Returns the scopes that have borrowed space which is no longer free; it scans the disk while there are loans.
+    package func scopesOverLoan() async -> Set<CacheScope> {
+        guard ledger.withLock(\.hasLoans) else { return [] }
+        if tracker.delayOfScopeRun(at: Self.now) == 0 { begin() }
+        await waitForCurrentRun()
+        return ledger.withLock(\.overLoan)
     }
 
     /// Waits for a run that began after this call, unless an earlier one finds the work within its limits.
@@ -337,7 +346,7 @@ package actor GarbageCollector {
     private func scan(_ backend: any CollectedStorage) async throws -> DiskUsageReport {
         ledger.withLock { $0.beginScan() }
         let report = try await backend.diskUsage()
-        let counted = DiskLedger.Scan(report, now: UnixTime.now())
+        let counted = DiskLedger.Scan(report, limits, now: UnixTime.now())
         ledger.withLock { $0.record(counted) }
         if let (free, total) = inodes() {
             foreignInodes = max(0, report.records.reduce(total - free) { $0 - $1.inodes })

@@ -10,8 +10,14 @@ internal import Tasks
 struct ScopeDiskAccount: DiskAccount {
     let owner: DiskOwner
     let untrustedTenant: String?
-    let limits: DiskLedger.Limits
+    /// The limits without loans.
+    let shares: DiskLedger.Limits
+    let borrower: DiskOwner?
     let collector: GarbageCollector
+
+    private var limits: DiskLedger.Limits {
+        shares.isEmpty ? [:] : collector.ledger.withLock { $0.current(shares, of: borrower) }
+    }
 
     var scopePath: String { owner.scope.path }
     var isUntrusted: Bool { owner.isUntrusted }
@@ -30,18 +36,26 @@ struct ScopeDiskAccount: DiskAccount {
     }
 
     func charge(_ bytes: Int64) throws(DiskShareError) {
-        guard !limits.isEmpty, let limited = collector.ledger.withLock({ $0.charge(bytes, limits) }) else { return }
-        throw error(of: limited)
+        guard !shares.isEmpty else { return }
+        let limited = collector.ledger.withLock { ledger in
+            ledger.lend(to: borrower, shares)
+            return ledger.charge(bytes, ledger.current(shares, of: borrower))
+        }
+        if let limited { throw error(of: limited) }
     }
 
     func release(_ bytes: Int64) {
-        if !limits.isEmpty { collector.ledger.withLock { $0.release(bytes, limits) } }
+        if !shares.isEmpty { collector.ledger.withLock { $0.release(bytes, shares) } }
     }
 
     func stored(_ path: String, bytes: Int64) {
         guard owner != .root else { return used(path) }
         PersistentDirectory(path: path).setOwner(owner)
-        collector.ledger.withLock { $0.store(bytes, limits) }
+        collector.ledger.withLock { ledger in
+            ledger.lend(to: borrower, shares)
+            // A scan is due beyond the share, so that the loan can be recalled.
+            ledger.store(bytes, shares)
+        }
     }
 
     func used(_ path: String) {
@@ -53,6 +67,7 @@ struct ScopeDiskAccount: DiskAccount {
     }
 
     func refresh() async {
+        let limits = limits
         if collector.ledger.withLock({ $0.isUncertain(limits) }) { await collector.scan(for: limits) }
     }
 }

@@ -147,7 +147,7 @@ package struct LayerFetcher: Sendable {
         guard isOnlyInBucket(holders) else {
             do { return try await pull() } catch is LayersUnavailable { return try await download(bucket) }
         }
-        if !bucket.contains(.init(.layer, layer)) { await bucket.catchUp() }
+        if await bucket.lookUp([.init(.layer, layer)]).items.isEmpty { await bucket.catchUp() }
         do { return try await download(bucket) } catch is LayersUnavailable { return try await pull() }
     }
 

@@ -1,6 +1,7 @@
 internal import CacheMap
 package import CacheRecords
 package import Cluster
+package import ClusterModel
 package import Logging
 internal import Tasks
 
@@ -20,6 +21,8 @@ package struct InvalidationSweeper: NodeComponent {
         (self.invalidations, self.store, self.digests, self.logger) = (invalidations, store, digests, logger)
     }
 
+    package var stateUsage: [StateLimit: Int] { [.invalidations: invalidations.table.usage] }
+
     /// Sweeps after each change of the table, until the task is cancelled.
     package func run() async {
         // After a failure, the next start imports them again.
@@ -27,8 +30,9 @@ package struct InvalidationSweeper: NodeComponent {
             try? await BlockingThread.runPooled { try store.dropFormerInvalidations() }
         }
         for await _ in invalidations.changes {
-            await invalidations.compact()
+            // First, because the compaction forgets entries that have expired.
             await sweep()
+            await invalidations.compact()
             try? await Task.sleep(for: Self.sweepDelay)
         }
     }

@@ -101,11 +101,17 @@ package final class Invalidations: Sendable {
         }
     }
 
+    /// Replaces the entries up to a generation with a horizon, if there are many.
+    func forget(through generation: Int64) async {
+        if let horizon = steps.table.horizon(through: generation) { await apply([horizon]) }
+    }
+
     /// Keeps the table within its capacity, by replacing the oldest entries with horizons.
     ///
     /// Every node derives horizons from its own table; anti-entropy settles the differences.
     func compact() async {
-        let horizons = steps.table.neededHorizons
+        let table = steps.table
+        let horizons = table.neededHorizons + table.neededExpiries(at: clock.unixNanoseconds)
         await steps.update { _ in horizons }
         // The file gets the horizons before the removals, so no crash forgets that a run is obsolete.
         steps.remove(steps.table.superseded)

@@ -178,6 +178,36 @@ package final class RecordIndex: RecordProvider {
         _ key: CacheKey, in scopes: [CacheScope] = [.root], queriesAll: Bool = false,
         lookahead: PrefetchedRecords.Lookahead? = nil, accepts: Filter? = nil
     ) async -> FoundRecord? {
+        guard let record = await nearest(key, scopes, queriesAll, lookahead, accepts) else { return nil }
+        guard await applyRefreshes(over: record, in: scopes.first ?? .root) else { return record }
+        return await nearest(key, scopes, queriesAll, lookahead, accepts)
+    }
+
+    /// Invalidates a record's runs whose steps were refreshed without a lasting entry; returns whether there were any.
+    ///
+    /// Such a refresh cannot find the results of descendant scopes, nor those that another cluster has not uploaded.
+    private func applyRefreshes(over record: FoundRecord, in reader: CacheScope) async -> Bool {
+        guard let bucket, bucket.isUsable else { return false }
+        let marks = (record.result.lineage.runs + record.reads.runs).flatMap { run in
+            let mark = Invalidation.mark(of: run.key)
+            return reader.readable.map { (run: run, scope: $0, key: BucketItem.Key(.record, mark.scoped($0).digest)) }
+        }.filter { bucket.mayContain($0.key) }
+        guard !marks.isEmpty else { return false }
+        let view = await bucket.lookUp(marks.map(\.key))
+        let entries = marks.flatMap { run, scope, key in
+            view[key].compactMap {
+                Invalidation(
+                    impliedBy: FoundRecord($0)?.result.lineage[run.key], in: scope, over: run, at: dialer.selfID)
+            }
+        }
+        if !entries.isEmpty { await invalidations.apply(entries) }
+        return !entries.isEmpty
+    }
+
+    private func nearest(
+        _ key: CacheKey, _ scopes: [CacheScope], _ queriesAll: Bool, _ lookahead: PrefetchedRecords.Lookahead?,
+        _ accepts: Filter?
+    ) async -> FoundRecord? {
         let accepts = accepts ?? { self.isValid($0, in: scopes.first ?? .root) && !$0.isKeyOnly }
         // Do this first, so that a digest which arrives meanwhile is covered by one of the two lookups.
         let live = dialer.livePeerIDs
@@ -209,20 +239,21 @@ package final class RecordIndex: RecordProvider {
                 return record
             }
         }
-        for search in searches {
-            if let record = await findInBucket(search) { return record }
-        }
+        if let record = await findInBucket(searches) { return record }
         meters.update { $0.cacheMisses += 1 }
         return nil
     }
 
     /// Returns the oldest of the bucket's results that the search accepts, so that all readers build on the same one.
-    private func findInBucket(_ search: Search) async -> FoundRecord? {
+    private func findInBucket(_ searches: [Search]) async -> FoundRecord? {
         guard let bucket, bucket.isUsable else { return nil }
-        for item in bucket.items(.init(.record, search.key.digest)) where bucket.isComplete(item) {
-            guard let record = await search.accepted(FoundRecord(item)) else { continue }
-            bucket.use(item)
-            return record
+        let view = await bucket.lookUp(searches.map { .init(.record, $0.key.digest) })
+        for search in searches where bucket.isUsable {
+            for item in view[.init(.record, search.key.digest)] where view.isComplete(item) {
+                guard let record = await search.accepted(FoundRecord(item)) else { continue }
+                bucket.use(item)
+                return record
+            }
         }
         return nil
     }

@@ -130,3 +130,13 @@ groups:
         annotations:
           summary: The condition {{ $labels.condition }} is set on {{ $value }} of the nodes.
           runbook_url: docs/how-to/operate/monitor.md#peerbuildbucketproblem
+
+      - alert: PeerBuildTableNearLimit
+        expr: |
+          max by (job, namespace, table) (
+            peerbuild_table_entries{job="peerbuild"} / peerbuild_table_limit_entries{job="peerbuild"}) >= 0.9
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The table {{ $labels.table }} has {{ $value | humanizePercentage }} of its limit.
+          runbook_url: docs/how-to/operate/monitor.md#peerbuildtablenearlimit

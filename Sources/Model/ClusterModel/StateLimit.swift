@@ -1,0 +1,52 @@
+/// The fixed limits on state that outlasts builds; docs/reference/resource-limits.md explains each.
+///
+/// The raw values are the labels of metrics, and part of the output of `status`.
+package enum StateLimit: String, Sendable, CaseIterable {
+    case invalidations
+    case savedImages = "saved-images"
+    case savedImageBlobs = "saved-image-blobs"
+    case bucketItems = "bucket-items"
+    case bucketObjects = "bucket-objects"
+    case stepProfiles = "step-profiles"
+    case cacheMountHolders = "cache-mount-holders"
+    case cacheMountResets = "cache-mount-resets"
+    case buildRecords = "build-records"
+    case revokedIdentities = "revoked-identities"
+    case members
+
+    /// The most entries at one node, or in the bucket.
+    package var capacity: Int {
+        switch self {
+        case .invalidations: 262_144
+        case .savedImages: 30_000
+        case .savedImageBlobs: 500_000
+        case .bucketItems, .bucketObjects: 4_000_000
+        case .stepProfiles: 20_000
+        case .cacheMountHolders: 8_192
+        case .cacheMountResets: 4_096
+        case .buildRecords: 5_000
+        case .revokedIdentities: 1_200
+        case .members: 16_384
+        }
+    }
+
+    /// What happens at the limit, worded to follow "at the limit,".
+    package var effect: String {
+        switch self {
+        case .invalidations: "the oldest results of the scopes that refresh the most steps are built again"
+        case .savedImages: "new images of the largest teams expire after an hour; lower --saved-image-ttl"
+        case .savedImageBlobs: "saves remove the oldest images; lower --saved-image-ttl"
+        case .bucketItems: "the least recently used results leave the bucket; lower --cache-bucket-max-age"
+        case .bucketObjects: "the bucket is no longer collected; lower --cache-bucket-max-size"
+        case .stepProfiles: "the estimates of the least recently run steps are forgotten"
+        case .cacheMountHolders: "the least recently written cache mounts are no longer found on other nodes"
+        case .cacheMountResets: "the oldest resets of cache mounts by --no-cache are forgotten"
+        case .buildRecords: "the oldest build records are deleted before their time"
+        case .revokedIdentities: "`peerbuild cert revoke` refuses further names; replace the CA"
+        case .members: "the members that left first are forgotten"
+        }
+    }
+
+    /// Whether a number of entries is at least nine tenths of the capacity.
+    package func isNear(_ count: Int) -> Bool { count >= capacity / 10 * 9 }
+}
