@@ -165,7 +165,10 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
                 let own = try FileManager.default.destinationOfSymbolicLink(atPath: "/proc/self/ns/\(kind)")
                 guard let link, link != own else { return false }
             }
-            return ((try? String(contentsOfFile: "/proc/\(pid)/mountinfo", encoding: .utf8)) ?? "").contains(path + "/")
+            let table = (try? String(contentsOfFile: "/proc/\(pid)/mountinfo", encoding: .utf8)) ?? ""
+            // Until it changes its root, a container of a concurrent test has the mounts of all workspaces.
+            let anyWorkspace = FileManager.default.temporaryDirectory.path + "/pbe2e-"
+            return table.contains(path + "/") && !table.replacing(path, with: "").contains(anyWorkspace)
         }
     }
 
