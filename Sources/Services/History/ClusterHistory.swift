@@ -26,6 +26,8 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
     static let maintenanceInterval = Duration.seconds(30)
     /// The number of intervals, a day, after which all replicas are checked for missed deletions and evictions.
     private static let fullCheckIntervals = 2_880
+    /// The number of intervals, an hour, after which the deletions in the cache bucket are applied again.
+    private static let archiveCheckIntervals = 120
     /// After this many consecutive failed replications, a repair stops until the next interval.
     private static let refusalsMax = 10
     /// The maximum number of remote blobs whose holder is cached between reads.
@@ -165,6 +167,7 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
         for interval in 1... {
             guard (try? await Task.sleep(for: Self.maintenanceInterval)) != nil else { return }
             store.expire()
+            if interval % Self.archiveCheckIntervals == 1 { await applyStoredDeletions() }
             server.reservations.withLock { $0.expire(at: SystemClock().elapsed) }
             let stored = Set(store.outlines().map(\.reference))
             server.replicaNodes.withLock { $0 = $0.filter { stored.contains($0.key) } }
@@ -172,6 +175,13 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
             let live = Set(peers.dialer.peersPreferringService)
             guard replicaChecks.withLock({ $0.isDue(live) }) else { continue }
             if await repairReplicas() { replicaChecks.withLock { $0.done(live) } }
+        }
+    }
+
+    private func applyStoredDeletions() async {
+        for entry in await archive?.outlines(isCurrent: false) ?? []
+        where entry.isDeleted && store.entry(of: entry.reference)?.isDeleted == false {
+            _ = try? store.store(entry)
         }
     }
 
@@ -251,8 +261,10 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
             entries += HistoryMerge.merged(
                 await peers.entries(of: some).map(\.answer) + [some.compactMap(store.entry(of:))])
         }
-        let missing = Set(references).subtracting(entries.map(\.reference))
-        return await entries + (archive?.entries(of: references.filter(missing.contains)) ?? [])
+        guard let archive else { return entries }
+        // Only the bucket knows what was deleted while a record's nodes were down.
+        let (stored, known) = (await archive.entries(of: references), Set(entries.map(\.reference)))
+        return HistoryMerge.merged([entries, stored.filter { $0.isDeleted || !known.contains($0.reference) }])
     }
 
     package func changes() -> AsyncStream<Void> { store.changes() }
