@@ -54,5 +54,29 @@ extension EndToEnd {
             try await server.stop()
             try await repository.stop()
         }
+
+        @Test(arguments: ["true", "sleep 600"])
+        func `a pull request borrows the free disk, and its team takes it back`(end: String) async throws {
+            try await withWorkspace { workspace in
+                _ = try workspace.addMemoryFileSystem("a", bytes: 600 << 20)
+                let cluster = try await TestCluster.start(["a"], in: workspace)
+                func start(_ command: String, in scope: String) throws -> Command {
+                    let context = try workspace.context("FROM base\nRUN \(command)\n")
+                    return try cluster["a"].startBuild(context, base: cluster.base, ["--scope", scope])
+                }
+                let guest = try start(
+                    "yes guest | head -c 330000000 >/f; sleep 1; echo guest-$((0+1)); \(end)", in: "shop/main/pr-1")
+                if end == "true" {
+                    #expect(try await guest.end(within: 120).status == 0)
+                } else {
+                    try await eventually("the guest has written") { guest.errors.contains(" guest-1") }
+                }
+                let main = try await start("yes main | head -c 340000000 >/f", in: "shop/main").end(within: 120)
+                #expect(main.status == 0, "\(main)")
+                if end != "true" {
+                    #expect(try await guest.end(within: 60).errors.contains("disk share exceeded"), "\(guest.errors)")
+                }
+            }
+        }
     }
 }

@@ -25,6 +25,9 @@ package struct DiskLedger: Sendable {
     /// Work also fails if it stores this many times its limit before a scan ends.
     private static let unscannedFactor: Int64 = 2
 
+    /// The nanoseconds for which nothing is lent after a recall, so that the work which needed the space can end.
+    private static let recallDuration: Int64 = 600_000_000_000
+
     private var uses: [DiskOwner: Use] = [:]
     /// The cache of each team's trusted scopes at the last scan.
     private var teamBytes: [CacheScope: Int64] = [:]
@@ -32,6 +35,10 @@ package struct DiskLedger: Sendable {
     private var share: Int64?
     /// The space that trusted data left at the last scan; nil before the first one.
     private var lendable: Int64?
+    /// The size of the untrusted scopes' entries at the last scan.
+    private var untrustedEntries: Int64 = 0
+    /// The Unix nanosecond before which a scan finds nothing to lend.
+    private var recalledUntil: Int64 = 0
     /// The share of each borrower that has an entry in `uses`.
     private var borrowers: [DiskOwner: Int64] = [:]
     /// Whether some work may be over a limit.
@@ -83,8 +90,16 @@ package struct DiskLedger: Sendable {
         if let borrower { borrowers[borrower] = limits[borrower] }
     }
 
-    /// Whether the last scan found a borrower above its share.
-    package var hasLoans: Bool { borrowers.contains { uses[$0.key]?.measured ?? 0 > $0.value } }
+    /// Whether a borrower is above its share.
+    package var hasLoans: Bool { borrowers.contains { inUse(by: $0.key) > $0.value } }
+
+    /// About what untrusted scopes have on the disk, stored or still being written.
+    package var untrustedBytes: Int64 {
+        untrustedEntries + (uses[DiskOwner(.root, isUntrusted: true)].map { $0.stored + $0.running } ?? 0)
+    }
+
+    /// Ends all loans at a Unix time in nanoseconds, because trusted work has found the disk full.
+    package mutating func recall(at now: Int64) { (lendable, recalledUntil) = (0, now + Self.recallDuration) }
 
     /// The borrowers that used more at the last scan than is available to them.
     package var overLoan: Set<CacheScope> {
@@ -132,6 +147,8 @@ package struct DiskLedger: Sendable {
         (share, teamBytes) = (scan.share, scan.teamBytes)
         // The report does not have the running writes that have reduced the free space.
         lendable = scan.lendable + (uses[DiskOwner(.root, isUntrusted: true)]?.running ?? 0)
+        if scan.time < recalledUntil { lendable = 0 }
+        untrustedEntries = scan.untrustedBytes
         defer { borrowers = borrowers.filter { [uses] in uses[$0.key] != nil } }
         for owner in Set(uses.keys).union(scan.inUse.keys) {
             let found = scan.inUse[owner] ?? (0, 0)
@@ -152,6 +169,8 @@ package struct DiskLedger: Sendable {
 
         fileprivate let share: Int64
         fileprivate let lendable: Int64
+        fileprivate let untrustedBytes: Int64
+        fileprivate let time: Int64
         fileprivate var teamBytes: [CacheScope: Int64] = [:]
         fileprivate var inUse: [DiskOwner: (immutable: Int64, mutable: Int64)] = [:]
 
@@ -161,7 +180,8 @@ package struct DiskLedger: Sendable {
             let kept = max(
                 limits.freeSpaceTarget(on: report.diskBytes, share: share),
                 share - DiskLimits.usableBytes(on: report.diskBytes, share: share))
-            lendable = report.records.reduce(report.freeBytes - kept) { $0 + ($1.isUntrusted ? $1.size : 0) }
+            untrustedBytes = report.records.reduce(0) { $0 + ($1.isUntrusted ? $1.size : 0) }
+            (lendable, time) = (report.freeBytes - kept + untrustedBytes, now)
             for entry in report.records where entry.owner != .root {
                 if !entry.isUntrusted { teamBytes[entry.owner.team.scope, default: 0] += entry.size }
                 let counts = entry.isUsedByBuilds && (entry.isUntrusted || now - entry.created <= Self.trustedAgeMax)

@@ -191,7 +191,8 @@ package enum SavedImageLimitError: Error, Hashable, CustomStringConvertible {
         case .quota(let scope, let limit, let excess):
             "cannot save the image: it would exceed the quota of \(ByteSize.formatExact(limit)) for saved images"
                 + (scope.isRoot ? "" : " of scope \(scope)")
-                + " by \((excess + 1_023) / 1_024) KiB; remove images with "
+                + " by \((excess + 1_023) / 1_024) KiB, and images from the last hour or the newest of a repository are not "
+                + "evicted; remove images with "
                 + "`peerbuild image rm`, or raise \(scope.isRoot ? "--saved-image-quota" : "its saved-image-quota")"
         case .untrusted(let scope, let limit):
             "cannot save the image: it would exceed the quota of \(ByteSize.formatExact(limit)) for saved images of "

@@ -48,6 +48,9 @@ package final class DiskWrite: Sendable {
 
     deinit { end() }
 
+    /// Whether it counts toward an untrusted scope.
+    package var isUntrusted: Bool { account?.isUntrusted == true }
+
     /// Runs `body` with an account.
     package static func charging<Value>(
         _ account: (any DiskAccount)?, _ body: () async throws -> Value

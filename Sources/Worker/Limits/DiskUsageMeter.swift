@@ -15,10 +15,13 @@ struct DiskUsageMeter: Sendable {
     /// The free space is read often enough to catch a writer of this speed near its limit.
     private static let bytesPerMillisecond: Int64 = 2_000_000
     private static let intervalMilliseconds: ClosedRange<Int64> = 10...250
-    private static let scanInterval = Duration.seconds(10)
+    /// An untrusted container learns from a scan that it has to return borrowed space.
+    private static let scanInterval = (trusted: Duration.seconds(10), untrusted: Duration.seconds(2))
     /// Pauses between scans, as multiples of the last scan's duration: at least, and for periodic scans.
     private static let pauseFactor = (minimum: 4, periodic: 50)
     private static let unchargedDivisor: Int64 = 64
+    /// An untrusted container is also scanned whenever it may have written its limit divided by this.
+    private static let reportDivisor: Int64 = 16
 
     private let limit: StepDiskLimit
     private let root: String
@@ -31,7 +34,7 @@ struct DiskUsageMeter: Sendable {
     private var freeBytes: Int64
     /// The result of the last scan, plus every loss of free space since.
     private(set) var estimate: Int64 = 0
-    private var lastScan = (end: SuspendingClock.now, duration: Duration.zero)
+    private var lastScan = (end: SuspendingClock.now, duration: Duration.zero, bytes: Int64(0))
     /// The highest total of bytes written that was observed for the container's processes; nil if unknown.
     private var processBytes: Int64?
 
@@ -65,10 +68,13 @@ struct DiskUsageMeter: Sendable {
     /// The limit, if the running container is over it.
     mutating func exceededLimit() -> StepDiskLimit? {
         updateEstimate()
+        let interval = charged.isUntrusted ? Self.scanInterval.untrusted : Self.scanInterval.trusted
+        // The limits of trusted steps depend on what untrusted ones have written.
         let pause =
             estimate > limit.bytes
+                || charged.isUntrusted && estimate - lastScan.bytes > limit.bytes / Self.reportDivisor
             ? lastScan.duration * Self.pauseFactor.minimum
-            : max(Self.scanInterval, lastScan.duration * Self.pauseFactor.periodic)
+            : max(interval, lastScan.duration * Self.pauseFactor.periodic)
         guard lastScan.end.duration(to: .now) >= pause else { return nil }
         return scanForExceededLimit()
     }
@@ -122,7 +128,7 @@ struct DiskUsageMeter: Sendable {
         let written = cacheDirectories.isEmpty ? [] : processes.compactMap(Self.bytesWritten)
         if !written.isEmpty { processBytes = max(processBytes ?? 0, written.reduce(0, +)) }
         estimate = own + min(cached, processBytes ?? .max)
-        lastScan = (.now, start.duration(to: .now))
+        lastScan = (.now, start.duration(to: .now), estimate)
         return estimate
     }
 

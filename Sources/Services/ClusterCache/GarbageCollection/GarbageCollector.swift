@@ -149,6 +149,18 @@ package actor GarbageCollector {
         return ledger.withLock(\.overLoan)
     }
 
+    /// Returns when the borrowers' steps have failed or their builds are cancelled, and their excess is evicted.
+    private func recallLoans() async throws {
+        ledger.withLock { $0.recall(at: UnixTime.now()) }
+        while true {
+            let hadLoans = ledger.withLock(\.hasLoans)
+            await waitForCurrentRun()
+            _ = try await begin().value
+            guard hadLoans else { return }
+            try await Task.sleep(for: Self.pollInterval)
+        }
+    }
+
     /// Waits for a run that began after this call, unless an earlier one finds the work within its limits.
     func scan(for limits: DiskLedger.Limits) async {
         _ = try? await withTimeout(Self.reclaimTimeout) { try await self.runIfUncertain(limits) }
@@ -175,7 +187,9 @@ package actor GarbageCollector {
         guard let (free, total) = disk() else { return limits.stepLimit(on: 0, share: 0) }
         // The first scan of a large store takes a while.
         let cache = tracker.total(whenFree: free) ?? layerBytes()
-        return limits.stepLimit(on: total, share: min(total, cache + free), free: free)
+        // A trusted step may take back what pull requests use.
+        let lent = DiskWrite.account?.isUntrusted == true ? 0 : ledger.withLock(\.untrustedBytes)
+        return limits.stepLimit(on: total, share: min(total, cache + free), free: min(total, free + lent))
     }
 
     /// Waits until there is space for writing `bytes`, or until as much as possible has been freed.
@@ -212,6 +226,10 @@ package actor GarbageCollector {
     /// gets more than its disk limit.
     package func reclaimAfterDiskFull(isLast: Bool, isForStep: Bool) async -> Bool {
         guard let before = disk() else { return false }
+        if DiskWrite.account?.isUntrusted != true, ledger.withLock(\.untrustedBytes) >= Self.gainMin {
+            _ = try? await withTimeout(Self.reclaimTimeout) { try await self.recallLoans() }
+            if !isLast, disk()?.free ?? 0 >= before.free + Self.gainMin { return true }
+        }
         // Nothing tells which of the two the work has run out of, so the scarcer one is freed first.
         if let (free, total) = inodes(), Double(free) / Double(total) < Double(before.free) / Double(before.total),
             free < total - free - foreignInodes
@@ -462,32 +480,4 @@ package actor GarbageCollector {
     private static let origin = ContinuousClock.now
     /// The monotonic time in nanoseconds.
     private static var now: Int64 { (ContinuousClock.now - origin).nanoseconds }
-
-    // MARK: Disk usage and prune
-
-    /// Lists or prunes the entries that match a request, and passes each one to `onRecord`.
-    ///
-    /// - Throws: `FilterError` before anything is evicted; the errors of `onRecord`, which stop the prune.
-    package nonisolated func handle(
-        _ request: UsageRequest, in cache: any LocalCache,
-        onRecord: @escaping @Sendable (CacheUsage) async throws -> Void
-    ) async throws -> DiskBytes {
-        switch request {
-        case .list(let filters, let scope):
-            let filter = try UsageFilter(filters)
-            let records = try await cache.diskUsage().records
-            for record in records where scope.contains(record.scope) && filter.matches(record) {
-                try await onRecord(record)
-            }
-        case .prune(let policy):
-            _ = try UsageFilter(policy.filters)
-            var plan = GCPlan(try await cache.diskUsage(), now: UnixTime.now())
-            try plan.apply(policy)
-            if !plan.removals.isEmpty {
-                try await cache.removeUsage(plan.removals, removed: onRecord)
-            }
-        }
-        let disk = disk()
-        return DiskBytes(free: disk?.free ?? 0, total: disk?.total ?? 0)
-    }
 }
