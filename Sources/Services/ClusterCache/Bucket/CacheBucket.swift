@@ -93,20 +93,23 @@ package struct UploadRound: Sendable {
 
 extension DrainReplicator {
     /// Returns a replicator that does nothing once the bucket has all of the node's data, and `condition` holds.
+    ///
+    /// What no peer accepts is then no loss either way. Peers refuse if they drain too, which this node may not know yet.
     package func unless(
         drainedTo bucket: (any CacheBucket)?, and condition: @escaping @Sendable () -> Bool = { true }
     ) -> any DrainReplicator {
-        SkippableReplicator(base: self) { bucket?.hasDrained == true && condition() }
+        SkippableReplicator(base: self, bucket: bucket, condition: condition)
     }
 }
 
 private struct SkippableReplicator: DrainReplicator {
     let base: any DrainReplicator
-    let isSkipped: @Sendable () -> Bool
+    let bucket: (any CacheBucket)?
+    let condition: @Sendable () -> Bool
 
-    func replicateForDrain() async { if !isSkipped() { await base.replicateForDrain() } }
+    func replicateForDrain() async { if bucket?.hasDrained != true || !condition() { await base.replicateForDrain() } }
 
     var remainder: DrainRemainder {
-        get async { isSkipped() ? DrainRemainder(0, "") : await base.remainder }
+        get async { bucket?.hasDrained == true ? DrainRemainder(0, "") : await base.remainder }
     }
 }
