@@ -118,7 +118,9 @@ struct SavedImageTableTests {
         #expect(throws: SavedImageLimitError.self) { try evicted(quota: 300, at: 3_600) }
     }
 
-    @Test func `a full quota evicts from the largest team, and a pull request only from others of its team`() throws {
+    @Test func `a full quota evicts from the largest team, and a pull request leaves that to the next trusted save`()
+        throws
+    {
         let scopes = ["a", "a", "a", "a", "a", "a/pr-1", "b", "b"]
         let images = try scopes.enumerated().map { try Self.image(UInt8($0), tag: "\($0)", scope: $1) }
         func evicted(by scope: String) throws -> [SavedImage] {
@@ -127,8 +129,8 @@ struct SavedImageTableTests {
             ).map(\.key)
             return images.filter { keys.contains(SavedImageEntry.Key($0)) }
         }
-        #expect(try ["a", "b", "c", "a/pr-2"].flatMap(evicted) == [images[0], images[0], images[0], images[5]])
-        #expect(throws: SavedImageLimitError.self) { try evicted(by: "b/pr-1") }
+        #expect(try ["a", "b", "c"].flatMap(evicted) == [images[0], images[0], images[0]])
+        #expect(try ["a/pr-2", "b/pr-1"].flatMap(evicted).isEmpty)
     }
 
     @Test(arguments: ["a/b", "a/pr-1"]) func `a scope cannot escape its quota through a child scope`(

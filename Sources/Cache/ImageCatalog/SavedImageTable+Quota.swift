@@ -47,8 +47,8 @@ extension SavedImageTable {
         toSave images: [SavedImage], quota: Int64, _ policies: ScopePolicies, at now: Int64
     ) throws(SavedImageLimitError) -> [SavedImageEntry] {
         guard let scope = images.first?.scope else { return [] }
-        let owners = Dictionary(
-            uniqueKeysWithValues: Set(entries.map(\.image.scope) + [scope]).map { ($0, policies.owner(of: $0)) })
+        let counts = countsByScope
+        let owners = Dictionary(uniqueKeysWithValues: Set(counts.keys + [scope]).map { ($0, policies.owner(of: $0)) })
         let limits = policies.limits(of: scope, \.savedImageQuota, within: quota).sorted { $0.key.scope > $1.key.scope }
         var usages = limits.map { owner, limit in
             let share = min(1, max(Self.shareMin, Double(limit) / Double(max(1, quota))))
@@ -79,23 +79,25 @@ extension SavedImageTable {
             let full = usages.first { $0.bytes > $0.limit }
             guard let exceeded = full ?? usages.first(where: \.hasTooManyBlobs) else { break }
             let share = { (team: DiskOwner) in exceeded.share(of: team, inBytes: full != nil) }
+            let takesFromOthers = !own.isUntrusted || exceeded.scope.isRoot && exceeded.members == nil
             let teams = evictable.filter { team, images in
-                (team == own || !own.isUntrusted && share(team) > share(own))
-                    && images.contains { exceeded.contains($0.image) }
+                (team == own || takesFromOthers && share(team) > share(own))
+                    && images.contains { exceeded.contains($0.image.scope) }
             }
             guard let team = teams.keys.max(by: { (share($0), $0.scope) < (share($1), $1.scope) }),
-                let index = evictable[team]?.lastIndex(where: { exceeded.contains($0.image) }),
+                let index = evictable[team]?.lastIndex(where: { exceeded.contains($0.image.scope) }),
                 let (entry, image) = evictable[team]?.remove(at: index)
             else {
                 throw full.map { error(.quota($0.scope, limit: $0.limit, excess: $0.bytes - $0.limit), of: $0) }
                     ?? error(.images(exceeded.scope), of: exceeded)
             }
             tally(image, -1)
-            tombstones.append(entry.removed)
+            // An untrusted scope leaves that removal to the next trusted save.
+            if team == own || !own.isUntrusted { tombstones.append(entry.removed) }
         }
         // The rest is a reserve for concurrent saves, without which tables could not converge.
         for usage in usages {
-            let stored = entries.count { usage.contains($0.image) }
+            let stored = counts.reduce(0) { $0 + (usage.contains($1.key) ? $1.value : 0) }
             guard usage.allows(stored + images.count, of: StateLimit.savedImages.capacity) else {
                 throw error(.entries(usage.scope), of: usage)
             }
@@ -112,8 +114,7 @@ extension SavedImageTable {
     ) -> Int64 {
         let (reserve, free) = (capacity / 4, capacity - count)
         guard free < reserve else { return ttl }
-        let scopes = Dictionary(entries.map { ($0.image.scope, 1) }, uniquingKeysWith: +)
-        let teams = Dictionary(scopes.map { (policies.owner(of: $0).team, $1) }, uniquingKeysWith: +)
+        let teams = Dictionary(countsByScope.map { (policies.owner(of: $0).team, $1) }, uniquingKeysWith: +)
         guard teams[policies.owner(of: scope).team, default: 0] * teams.count >= count else { return ttl }
         return min(ttl, max(Self.evictionAgeMin, ttl >> (1 + 8 * (reserve - free) / reserve)))
     }
@@ -156,7 +157,7 @@ extension SavedImageTable {
             (self.scope, self.limit, fraction, self.members) = (scope, limit, share, members)
         }
 
-        func contains(_ image: SavedImage) -> Bool { members?.contains(image.scope) ?? scope.contains(image.scope) }
+        func contains(_ other: CacheScope) -> Bool { members?.contains(other) ?? scope.contains(other) }
 
         var hasTooManyBlobs: Bool { !allows(blobs, of: referencesMax) }
 
@@ -165,7 +166,7 @@ extension SavedImageTable {
         func allows(_ count: Int, of total: Int) -> Bool { count <= Int((fraction * Double(total)).rounded()) }
 
         mutating func count(_ image: SavedImage, _ change: Int, of team: DiskOwner = .root) {
-            guard contains(image) else { return }
+            guard contains(image.scope) else { return }
             teams[team, default: .zero] &+=
                 Int64(change) &* SIMD2(image.blobs.reduce(0) { $0 &+ $1.size }, Int64(image.blobs.count))
             blobs += change * image.blobs.count

@@ -19,6 +19,13 @@ package struct SavedImageTable: Sendable {
     /// All entries, in no particular order.
     package var entries: [SavedImageEntry] { repositories.values.flatMap(\.values) }
 
+    /// The number of entries of each scope.
+    var countsByScope: [CacheScope: Int] {
+        repositories.values.reduce(into: [:]) { counts, entries in
+            for key in entries.keys { counts[key.scope, default: 0] += 1 }
+        }
+    }
+
     package subscript(key: SavedImageEntry.Key) -> SavedImageEntry? { repositories[key.repository]?[key] }
 
     // MARK: Changes
