@@ -91,7 +91,14 @@ struct BucketCollector: Sendable {
         case .merge(let names):
             try await client.index.rewrite(names, of: index, as: .items, at: now, packBytes: index.packBytes(of: names))
             {
-                $0.items.values.flatMap(\.self)
+                // A lookup reads all items of its key, and a key that every build refreshes gets one from each.
+                $0.items.flatMap { key, items in
+                    guard items.count > 1, let source = sources.first(where: { $0.bucketKind == key.kind }) else {
+                        return items
+                    }
+                    let dropped = Set(source.obsolete(among: items).map(\.id))
+                    return items.filter { !dropped.contains($0.id) }
+                }
             }
         case nil: break
         }
