@@ -36,7 +36,7 @@ extension SavedImageTable {
 
     /// Returns the tombstones that make room for images of one scope.
     ///
-    /// They come from the team that uses the most, or else from the scope's own; an untrusted scope evicts only those
+    /// They come from the team that uses the most, or else from the scope's own or from untrusted ones; an untrusted scope evicts only those
     /// of its team's untrusted scopes. Untagged images go first, and then the oldest. The newest image of a trusted
     /// scope's repository stays. A scope
     /// with a quota gets the same share of the other limits, because further tags of an image cost no bytes. The
@@ -81,7 +81,7 @@ extension SavedImageTable {
             let share = { (team: DiskOwner) in exceeded.share(of: team, inBytes: full != nil) }
             let takesFromOthers = !own.isUntrusted || exceeded.scope.isRoot && exceeded.members == nil
             let teams = evictable.filter { team, images in
-                (team == own || takesFromOthers && share(team) > share(own))
+                (team == own || takesFromOthers && share(team) > share(own) || team.isUntrusted && !own.isUntrusted)
                     && images.contains { exceeded.contains($0.image.scope) }
             }
             guard let team = teams.keys.max(by: { (share($0), $0.scope) < (share($1), $1.scope) }),
