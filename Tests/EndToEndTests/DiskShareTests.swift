@@ -59,7 +59,9 @@ extension EndToEnd {
         func `a pull request borrows the free disk, and its team takes it back`(end: String) async throws {
             try await withWorkspace { workspace in
                 _ = try workspace.addMemoryFileSystem("a", bytes: 600 << 20)
-                let cluster = try await TestCluster.start(["a"], in: workspace)
+                // The default limit of a step allows for a running guest's writes only once they are measured.
+                let flags = end == "true" ? [] : ["--step-disk-limit", "0"]
+                let cluster = try await TestCluster.start(["a"], in: workspace, more: flags)
                 func start(_ command: String, in scope: String) throws -> Command {
                     let context = try workspace.context("FROM base\nRUN \(command)\n")
                     return try cluster["a"].startBuild(context, base: cluster.base, ["--scope", scope])

@@ -144,7 +144,9 @@ package struct DiskLedger: Sendable {
 
     /// Records the result of a scan.
     package mutating func record(_ scan: Scan) {
-        (share, teamBytes) = (scan.share, scan.teamBytes)
+        // The running writes of untrusted scopes look like those of other programs, and must not lower a team's limit.
+        let hasGuests = uses[DiskOwner(.root, isUntrusted: true)]?.running ?? 0 > 0
+        (share, teamBytes) = (hasGuests ? max(share ?? 0, scan.share) : scan.share, scan.teamBytes)
         // The report does not have the running writes that have reduced the free space.
         lendable = scan.lendable + (uses[DiskOwner(.root, isUntrusted: true)]?.running ?? 0)
         if scan.time < recalledUntil { lendable = 0 }
