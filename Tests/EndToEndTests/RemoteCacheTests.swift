@@ -91,6 +91,36 @@ extension EndToEnd {
             }
         }
 
+        @Test func `an inline cache has an imported step that lies below a result of the cluster`() async throws {
+            let registry = try await DockerRegistry.start()
+            defer { registry.stop() }
+            try await withWorkspace { workspace in
+                let (cluster, base) = (
+                    try await TestCluster.start(["a", "b"], in: workspace), try await BaseImage.make(in: workspace)
+                )
+                func build(_ steps: [String], at node: String, _ flags: [String] = []) async throws -> String {
+                    let context = try workspace.context(
+                        "FROM base\n" + steps.map { "RUN cat /proc/sys/kernel/random/uuid >/\($0)\n" }.joined())
+                    try await cluster[node].mustBuild(context, base: base, ["--output", context + ".out"] + flags)
+                    return try workspace.text(of: context + ".out/first")
+                }
+                func run(_ arguments: String...) async throws {
+                    try #require(try await cluster["b"].command(arguments).status == 0)
+                }
+                let (cache, image) = ("type=registry,ref=\(registry.host)/cache", "\(registry.host)/image")
+                try await run("cordon", "b")
+                let first = try await build(["first"], at: "a")
+                try await run("uncordon", "b")
+                try await run("cordon", "a")
+                _ = try await build(["first", "second"], at: "b", ["--cache-to", cache])
+                try await run("prune", "--all", "--node", "a")
+                let inlining = ["--cache-from", cache, "--cache-to", "type=inline", "--push", "-t", image]
+                _ = try await build(["first", "second", "third"], at: "b", inlining)
+                try await run("prune", "--all")
+                #expect(try await build(["first", "other"], at: "b", ["--cache-from", image]) == first)
+            }
+        }
+
         @Test(arguments: ["registry", "local", "inline", "s3", "gha"])
         func `only the steps after a change run again`(backend: String) async throws {
             let environment = ProcessInfo.processInfo.environment

@@ -112,19 +112,22 @@ extension RemoteCacheExports {
         mutating func take(_ found: VertexResult, from trees: [Build.Tree], everything: Bool) {
             result = found
             for case (let output, let chain?) in found.outputs.enumerated() {
-                let tree = trees.map(\.tree).first { tree in
-                    tree.chain.layers.starts(with: chain.layers) {
-                        $0.id == $1.id || ($0.isLazy || $1.isLazy) && $0.diffID == $1.diffID
-                    }
-                }
+                let tree = trees.map(\.tree).first { $0.chain.layers.starts(with: chain.layers, by: Self.isSame) }
                 guard let tree else {
                     if !everything { result?.outputs[output] = nil }
                     continue
                 }
-                guard chain.isLazy || tree.chain.isLazy else { continue }
+                guard !tree.chain.layers.map(\.id).starts(with: chain.layers.map(\.id)) else { continue }
                 result?.outputs[output] = LayerChain(Array(tree.chain.layers.prefix(chain.layers.count)))
                 result?.holders += tree.holders
             }
+        }
+
+        /// A lazy layer has no ID, and a step's has no diff ID; both have the nanosecond at which the step ended.
+        private static func isSame(_ one: LayerDescriptor, _ other: LayerDescriptor) -> Bool {
+            if one.id == other.id { return true }
+            if let diffID = one.diffID, other.diffID != nil { return diffID == other.diffID }
+            return one.created != nil && one.created == other.created
         }
     }
 
