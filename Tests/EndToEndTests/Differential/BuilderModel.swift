@@ -198,7 +198,9 @@ struct BuilderModel {
         let repeated = executions.filter { execution in earlier.contains { $0.action == execution.action } }
         forget(resultsOnTopOf: Set(repeated.map(\.action.instruction)))
         // A bucket keeps the new run through a prune, and a build never mixes it with the one in a remote cache.
-        exported = exported.mapValues { distrusting($0, after: Set(repeated.map(\.action.instruction))) }
+        if history.hasBucket {
+            exported = exported.mapValues { distrusting($0, after: Set(repeated.map(\.action.instruction))) }
+        }
         for build in builds where build.cacheFrom != nil {
             local.possible.formUnion(imported(by: build).possible.subtracting(superseded))
             outputs = [:]

@@ -138,6 +138,8 @@ struct History: Hashable, Sendable {
     /// The first id of hostile builds and of their executions.
     static let hostileIDMin = 10_000
 
+    var hasBucket = false
+
     /// The team's builds, which all have one scope.
     var builds: [Build] { rounds.flatMap(\.builds) }
     /// Whether steps may run again in a round because of a fault of the bucket, which a later build may be the first to meet.

@@ -66,6 +66,7 @@ struct HistoryGenerator: SeededGenerator {
     }
 
     private mutating func addBucketEvents() {
+        history.hasBucket = true
         for round in history.rounds.indices.dropFirst() where chance(45) {
             let events: [History.Round.BucketEvent] = [
                 .scaleToZero, .totalLoss, .otherCluster, .otherCluster, .outage, .deletion(seed: random.next()),
