@@ -1,3 +1,4 @@
+import CacheMap
 import Cluster
 import ClusterModel
 import Coordinator
@@ -247,6 +248,23 @@ struct ClusterMountTests {
             ]
             let warning = /peerbuild: warning: .* --local-cache-mount names it\n/
             #expect(seen.joined().replacing(warning, with: "!") == "old\nold older\na\na\na b\nx\n!y\nx\n")
+        }
+    }
+
+    @Test(arguments: [false, true])
+    func `the files before a reset stay gone when the reset is forgotten`(byHorizon: Bool) async throws {
+        try await Self.with(2) { cluster in
+            try await Self.run("echo > old", at: 0, cluster)
+            try await Self.run("echo > new", at: 1, cluster, withoutCache: "b")
+            try await cluster.nodes[1].cache.removeUsage(Self.mounts(of: cluster.nodes[1])) { _ in }
+            let invalidations = cluster.nodes[0].records.invalidations
+            if byHorizon { await invalidations.publish([.horizon(invalidations.nextGeneration(), of: .root)]) }
+            try await TestCluster.wait("the reset is forgotten") {
+                for node in cluster.nodes { node.mounts.resets.remove(Array(node.mounts.resets.table.entries)) }
+                return cluster.nodes.allSatisfy { $0.records.invalidations.table.entries.count == 1 }
+            }
+            #expect(try await !Self.run("echo > later; echo *", at: 0, cluster).contains("old"))
+            #expect(try await Self.run("echo *", at: 1, cluster).contains("later"))
         }
     }
 

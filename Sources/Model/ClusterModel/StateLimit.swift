@@ -9,7 +9,6 @@ package enum StateLimit: String, Sendable, CaseIterable {
     case bucketObjects = "bucket-objects"
     case stepProfiles = "step-profiles"
     case cacheMountHolders = "cache-mount-holders"
-    case cacheMountResets = "cache-mount-resets"
     case buildRecords = "build-records"
     case revokedIdentities = "revoked-identities"
     case members
@@ -23,7 +22,6 @@ package enum StateLimit: String, Sendable, CaseIterable {
         case .bucketItems, .bucketObjects: 4_000_000
         case .stepProfiles: 20_000
         case .cacheMountHolders: 8_192
-        case .cacheMountResets: 4_096
         case .buildRecords: 5_000
         case .revokedIdentities: 1_200
         case .members: 16_384
@@ -40,7 +38,6 @@ package enum StateLimit: String, Sendable, CaseIterable {
         case .bucketObjects: "the bucket is no longer collected; lower --cache-bucket-max-size"
         case .stepProfiles: "the estimates of the least recently run steps are forgotten"
         case .cacheMountHolders: "the least recently written cache mounts are no longer found on other nodes"
-        case .cacheMountResets: "the oldest resets of cache mounts by --no-cache are forgotten"
         case .buildRecords: "the oldest build records are deleted before their time"
         case .revokedIdentities: "`peerbuild cert revoke` refuses further names; replace the CA"
         case .members: "the members that left first are forgotten"

@@ -47,7 +47,7 @@ struct BranchFinder: Sendable {
         request.requirements.preferred.removeAll { [mount = use.hash] in $0.mount != mount }
         if context.ignoresCache || context.resetMounts.contains(use.id) {
             await catchUp()
-            request.hasReset = await mounts.reset(request.mount.key, by: user.build)
+            request.hasReset = await mounts.reset(request.mount, by: user.build)
         }
         var (search, origin, notice) = (BranchSearch(), Holder?.none, WaitLine(context.progress))
         defer { notice.end() }

@@ -17,17 +17,31 @@ extension ClusterMounts: BucketSource {
 
     package var bucketKind: BucketItem.Kind { .mount }
 
-    /// Returns the complete items of some mounts, each mount's newest first; none while the bucket is unusable.
+    /// Returns the complete items of some mounts that no other replaces, each mount's newest first.
+    ///
+    /// There are none while the bucket is unusable.
     func stored(_ mounts: [MountName]) async -> [(item: BucketItem, offer: BranchOffer)] {
         guard let bucket = storage.bucket, bucket.isUsable, !mounts.isEmpty else { return [] }
         func keys(of mount: MountName) -> [BucketItem.Key] {
             [Lineage.formerName(ofCacheMount: mount.id, in: mount.scope).digest, mount.key].map { .init(.mount, $0) }
         }
         let view = await bucket.lookUp(mounts.flatMap(keys))
-        return mounts.flatMap { mount in
-            keys(of: mount).flatMap { view[$0] }.reversed().filter(view.isComplete).compactMap { item in
-                (try? BranchOffer(item)).flatMap { $0.branch.key == mount.key ? (item, $0) : nil }
+        var candidates = mounts.flatMap { mount in
+            keys(of: mount).flatMap { view[$0] }.reversed().compactMap { item in
+                (try? BranchOffer(item)).flatMap { $0.branch.key == mount.key ? (item: item, offer: $0) : nil }
             }
+        }
+        // A busy mount has many replaced snapshots, and the check of each would cost a request.
+        while true {
+            let latest = candidates.reduce(into: candidates[..<0]) { latest, next in
+                let isReplaced = latest.contains {
+                    $0.offer.branch.key == next.offer.branch.key && $0.offer.history.replaces(next.offer.history)
+                }
+                if !isReplaced { latest.append(next) }
+            }
+            let incomplete = await Set(latest.map(\.item.id)).subtracting(bucket.complete(latest.map(\.item)).map(\.id))
+            guard !incomplete.isEmpty else { return Array(latest) }
+            candidates.removeAll { incomplete.contains($0.item.id) }
         }
     }
 
@@ -38,7 +52,7 @@ extension ClusterMounts: BucketSource {
     package func obsolete(among items: [BucketItem]) -> [BucketItem] {
         let settled = clock.unixNanoseconds / 1_000_000_000 - Self.replacedSeconds
         let all = items.compactMap { item in (try? BranchOffer(item)).map { (item: item, offer: $0) } }
-            .filter { !generation(of: $0.offer.branch.key).supersedes($0.offer.history.generation) }
+            .filter { !generation(of: $0.offer.branch.key, in: $0.item.access.scope).supersedes($0.offer.history) }
         let current = all.filter { item, offer in
             item.lastUsed >= settled
                 || !all.contains {
@@ -54,7 +68,7 @@ extension ClusterMounts: BucketSource {
         for found in table.branches where found.history.head != nil && !settings.isLocal(found.mount.id) {
             let lastUsed = (clock.unixNanoseconds / 1_000_000_000) - (clock.elapsed - found.lastUsed).components.seconds
             guard round.isDrain || found.hasUnsavedWrites || lastUsed + 1 >= round.since,
-                !generation(of: found.id.key).supersedes(found.history.generation)
+                !isReplaced(found)
             else { continue }
             // The steps of one build follow each other closely, and must not wait for a snapshot.
             if round.isDrain || clock.elapsed - found.lastUsed >= settings.snapshotDelay { await save(found.id) }

@@ -9,8 +9,8 @@ internal import Synchronization
 internal import Tasks
 
 extension ClusterMounts: NodeComponent {
-    /// The maximum number of remembered resets; garbage collection has removed the branches of older ones long before.
-    private static let resetsMax = StateLimit.cacheMountResets.capacity
+    /// The maximum number of recent resets; the invalidation table has the others too.
+    private static let resetsMax = 4_096
     /// The interval at which the replicated maps are cut to their sizes.
     private static let trimInterval = Duration.seconds(60)
 
@@ -39,7 +39,7 @@ extension ClusterMounts: NodeComponent {
     }
 
     package var stateUsage: [StateLimit: Int] {
-        [.cacheMountHolders: holders.table.entries.count, .cacheMountResets: resets.table.entries.count]
+        [.cacheMountHolders: holders.table.entries.count]
     }
 
     /// Hides this version's results with writes from a member of version 0.2.0.

@@ -195,7 +195,7 @@ package actor MountReplicator {
                 $0.head == branch.history.head && mounts.dialer.peersInService.contains($0.node)
             }
             return branch.history.head != nil && isKept != true && !mounts.settings.isLocal(branch.mount.id)
-                && !mounts.generation(of: branch.id.key).supersedes(branch.history.generation)
+                && !mounts.isReplaced(branch)
                 && hash.map { branch.history.builds[$0] > 0 } ?? true
         }
         remaining = due.count

@@ -140,23 +140,25 @@ extension ClusterMounts: CacheMountProvider {
                 scope == context.scope
                 || context.build?.secretSharingScopes.contains(scope) == true
                     && settings.scopes.sharesSecretResults(of: scope)
-            let generation = generation(of: mount.key)
+            let generation = generation(of: mount.key, in: context.scope)
             sources.append(BranchRequest.Source(mount: mount, generation: generation, allowsSecrets: allowsSecrets))
-            if generation != MountGeneration() || settings.isLocal(use.id) { break }
+            if generation.wasReset || settings.isLocal(use.id) { break }
         }
         return sources
     }
 
     /// Starts a new generation of a mount, unless this build has done so; returns whether it has started one.
-    func reset(_ key: Digest, by build: UInt64) async -> Bool {
+    func reset(_ mount: MountName, by build: UInt64) async -> Bool {
         let time = unixMilliseconds
         let entries = await resets.update { table in
-            let old = table[key.hex]?.generation ?? MountGeneration()
+            let old = (table[mount.key.hex]?.generation ?? MountGeneration()).including(
+                invalidations.table, of: mount.key, in: mount.scope)
             let new = old.reset(by: build, unixMilliseconds: time)
-            return new == old ? [] : [MountReset(key: key.hex, generation: new)]
+            return new == old ? [] : [MountReset(key: mount.key.hex, generation: new)]
         }
         // Without a quorum, the build fails when it publishes its invalidations.
         if !entries.isEmpty { try? await resets.publish(entries) }
+        await invalidations.publish(entries.map { $0.generation.invalidation(of: mount, by: dialer.selfID) })
         return !entries.isEmpty
     }
 

@@ -157,7 +157,15 @@ package final class ClusterMounts: Sendable {
 
     // MARK: Replicated maps
 
-    func generation(of key: Digest) -> MountGeneration { resets.table[key.hex]?.generation ?? MountGeneration() }
+    /// Returns the generation of a mount for steps in its scope or a descendant.
+    func generation(of key: Digest, in scope: CacheScope) -> MountGeneration {
+        (resets.table[key.hex]?.generation ?? MountGeneration()).including(invalidations.table, of: key, in: scope)
+    }
+
+    /// Whether a reset has ended the history of a branch.
+    func isReplaced(_ branch: Branch) -> Bool {
+        generation(of: branch.id.key, in: branch.mount.scope).supersedes(branch.history)
+    }
 
     func holders(of key: Digest) -> [MountHolder] { holders.table.entries.filter { $0.key.mount == key } }
 

@@ -136,7 +136,7 @@ extension BranchTable {
 
     /// A build keeps its own branch when another one resets the mount, or its earlier steps would have to run again.
     private func isCurrent(_ history: MountHistory, _ depth: Int, _ request: BranchRequest) -> Bool {
-        !request.sources[depth].generation.supersedes(history.generation)
+        !request.sources[depth].generation.supersedes(history)
             || depth == 0 && !request.hasReset && history.builds[request.user.build] > 0
     }
 
@@ -328,7 +328,7 @@ extension BranchTable {
 
     private mutating func removeBranches(before source: BranchRequest.Source, at now: Duration) {
         for branch in branches
-        where branch.id.key == source.mount.key && source.generation.supersedes(branch.history.generation)
+        where branch.id.key == source.mount.key && source.generation.supersedes(branch.history)
             && branch.isUnused && now - branch.lastUsed > Self.resetGracePeriod
         {
             remove(branch.id)
