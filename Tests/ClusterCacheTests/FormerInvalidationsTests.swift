@@ -52,7 +52,8 @@ struct FormerInvalidationsTests {
             let refresh = Invalidation(
                 key: Self.key, generation: 70, reason: .replaced(by: PeerID(rawValue: .max)), scope: scope)
             let stored = try Invalidations(
-                maps: node.separateMaps(in: node.settings.root), users: ResultUsers(), seed: 0)
+                maps: node.separateMaps(in: node.settings.root), users: ResultUsers(), seed: 0
+            ) { _ in }
             for table in [stored.table, peer.records.invalidations.table] {
                 #expect(Set(table.entries.values) == [refresh, .horizon(30, of: .root)])
                 #expect(Array(table.revocations.entries) == [ResultRevocation(selection, generation: 20)])

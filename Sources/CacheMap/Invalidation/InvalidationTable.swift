@@ -126,6 +126,8 @@ package struct InvalidationTable: ReplicatedTable {
     private var horizonsByScope: [CacheScope: [CacheKey: Invalidation]] = [:]
     /// The generations of the entries that are expiries.
     private var expiries: [CacheScope: Int64] = [:]
+    /// The expiries that arrived without the entry whose generation they have, so that others were missed too.
+    private var missedExpiries: [CacheScope: Int64] = [:]
     /// The rules of `peerbuild cache revoke` that the queries apply too; they are replicated as a map of their own.
     package var revocations = EntryTable<ResultRevocation>()
 
@@ -208,16 +210,29 @@ package struct InvalidationTable: ReplicatedTable {
 
     /// Adds invalidations, and returns those that are newer than the table's.
     package mutating func merge(_ invalidations: [Invalidation]) -> [Invalidation] {
-        invalidations.filter { entry in
+        let isExpiring = invalidations.contains { $0.isExpiry && $0.generation > expiries[$0.scope] ?? 0 }
+        let known = Set(isExpiring ? entries.values.map(\.generation) : [])
+        return invalidations.filter { entry in
             guard entries[entry.key].map(entry.supersedes) ?? (entry.generation > 0), !isSuperseded(entry) else {
                 return false
             }
             if entry.isHorizon { horizonsByScope[entry.scope, default: [:]][entry.key] = entry }
-            if entry.isExpiry { expiries[entry.scope] = entry.generation }
+            if entry.isExpiry {
+                expiries[entry.scope] = entry.generation
+                if !known.contains(entry.generation) { missedExpiries[entry.scope] = entry.generation }
+            }
             entries[entry.key] = entry
             newest = max(newest, entry.generation)
             return true
         }
+    }
+
+    /// Returns horizons for the entries that expired before this replica got them, according to those just `added`.
+    ///
+    /// They apply only to the records that this node has: the refreshes could not search those while it was away.
+    package func horizons(forMissedAmong added: [Invalidation]) -> [Invalidation] {
+        added.filter { $0.isExpiry && missedExpiries[$0.scope] == $0.generation }
+            .map { .horizon($0.generation, of: $0.scope) }
     }
 
     // MARK: Compaction
@@ -313,7 +328,7 @@ package struct InvalidationTable: ReplicatedTable {
     package mutating func remove(_ dropped: [Invalidation]) {
         for entry in dropped where entries[entry.key] == entry {
             entries[entry.key] = nil
-            if entry.isExpiry { expiries[entry.scope] = nil }
+            if entry.isExpiry { (expiries[entry.scope], missedExpiries[entry.scope]) = (nil, nil) }
             horizonsByScope[entry.scope]?[entry.key] = nil
             if horizonsByScope[entry.scope]?.isEmpty == true { horizonsByScope[entry.scope] = nil }
         }

@@ -101,7 +101,8 @@ package final class Node: Sendable {
             claims: claimClient, jobs: jobs, logger: logger)
         let invalidations = try Invalidations(
             maps: peers.maps, former: stores.records.formerInvalidations(), users: resultUsers,
-            seed: settings.process.randomSeed)
+            seed: settings.process.randomSeed
+        ) { await InvalidationSweeper.sweep($0, in: stores.records, digests: digests, logger: logger) }
         let records = RecordIndex(
             store: stores.records, snapshots: snapshots, digests: digests, invalidations: invalidations, bucket: bucket,
             dialer: cluster, counters: counters, logger: logger)

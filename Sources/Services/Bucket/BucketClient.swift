@@ -132,9 +132,7 @@ package final class BucketClient: CacheBucket {
     func view(of keys: [BucketItem.Key], readsTables: Bool = true) async throws -> BucketView {
         let (keys, damaged) = (Set(keys), state.withLock(\.lostPacks))
         do {
-            let items = try await index.items(of: keys, damaged: damaged, readsTables: readsTables)
-            let contents = Set(items.flatMap(\.contents)).subtracting(keys)
-            return BucketView(try await items + index.items(of: contents, damaged: damaged, readsTables: readsTables))
+            return BucketView(try await index.items(of: keys, damaged: damaged, readsTables: readsTables))
         } catch let error as BucketError {
             try? await reporting(to: \.readFailure) { throw error }
             throw error
@@ -157,7 +155,7 @@ package final class BucketClient: CacheBucket {
     }
 
     package func use(_ item: BucketItem) {
-        if item.key.kind == .record { objects.counters.add("hits") }
+        if item.key.kind == .record, !item.contents.isEmpty { objects.counters.add("hits") }
         var item = item
         item.lastUsed = UnixTime.seconds
         guard !isReadOnly, !index.current.recent.has(item, slack: settings.useResolution) else { return }

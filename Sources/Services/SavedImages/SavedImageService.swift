@@ -208,7 +208,8 @@ extension SavedImageService: BucketSource {
         let now = UnixTime.seconds
         let images = store.table.entries.filter { $0.isLive(at: now) && $0.image.holders.contains(selfID) }.map(\.image)
             .filter { [round] in $0.created >= round.since || !isInBucket($0) }
-        let view = await round.bucket.lookUp(images.map(\.bucketKey))
+        let view = await round.bucket.lookUp(
+            images.flatMap { [$0.bucketKey] + $0.blobs.map { .init(.blob, $0.digest) } })
         for image in images where !view.has(image) && image.blobs.allSatisfy({ blobs.contains($0.digest) }) {
             var item = BucketItem(
                 image.bucketKey, access: .init(image.scope, .secret),

@@ -53,7 +53,9 @@ final class NodeShells: @unchecked Sendable {
         maps = ReplicatedMaps(
             storage: SimulatedMapStorage(), dialer: mapDialer, seed: settings.seed, jobs: mapJobs, logger: logger)
         let users = ResultUsers()
-        guard let invalidations = try? Invalidations(maps: maps, users: users, seed: settings.seed ^ node.id.rawValue)
+        guard
+            let invalidations = try? Invalidations(
+                maps: maps, users: users, seed: settings.seed ^ node.id.rawValue, sweep: { _ in })
         else {
             preconditionFailure("cannot open a map that has no file")
         }

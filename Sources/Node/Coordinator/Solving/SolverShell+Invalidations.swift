@@ -46,7 +46,9 @@ extension SolverShell {
             await bucket.catchUp()
             var own = Lineage()
             own[key] = run[0]
-            let mark = FoundRecord(keyOnly: Invalidation.mark(of: key), lineage: own, scope: refresh.scope)
+            var mark = FoundRecord(keyOnly: Invalidation.mark(of: key), lineage: own, scope: refresh.scope)
+            // Like an invalidation, it is for read-only keys too.
+            mark.sourceMark = AccessMark()
             guard (try? await records.add(keyOnly: [(mark, "refresh")])) != nil else { return true }
         }
         let found = Promise<Void>()

@@ -76,9 +76,9 @@ struct BucketIndex: Sendable {
         let onlyGrows = Set(lost.keys) == formerLost && former.keys.allSatisfy { files[$0] != nil }
         guard !onlyGrows || !read.isEmpty else { return }
         if !onlyGrows { (recent, packs, lostPacks) = (BucketView(), [:], []) }
-        for (name, file) in onlyGrows ? read : files where name.kind != .removals && isUsable(file) {
-            for item in file.items { insert(item) }
-        }
+        let added = (onlyGrows ? read : files).filter { $0.kind != .removals && isUsable($1) }.flatMap(\.value.items)
+        recent.insert(contentsOf: added)
+        for item in added { notePacks(of: item) }
         tables = itemFiles.compactMapValues(\.table)
         damagedTables.formIntersection(tables.keys)
         totals = tables.values.map(\.totals).reduce(IndexTable.Totals(), +)
@@ -94,8 +94,7 @@ struct BucketIndex: Sendable {
             listed: damaged.union(files.keys).subtracting(vanished).union([name]), read: [name: file], at: file.created)
     }
 
-    private mutating func insert(_ item: BucketItem) {
-        recent.insert(item)
+    private mutating func notePacks(of item: BucketItem) {
         for pack in item.packs { packs[pack.id] = pack.bytes }
         var reader = ByteReader(item.value)
         if item.key.kind == .lostPack, let id = try? reader.read(UInt64.self) { lostPacks.insert(id) }

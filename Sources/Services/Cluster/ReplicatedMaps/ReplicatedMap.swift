@@ -72,6 +72,9 @@ package struct ReplicatedMap<Entry: ReplicatedEntry>: Sendable {
     /// A failure is also logged, and the write is repeated later.
     package func persist() async throws { try await replica.persist() }
 
+    /// Whether this node has caught up with a peer since it started.
+    package var hasCaughtUp: Bool { replica.current.outcome != nil }
+
     /// Waits until this node has caught up with a peer since it started; returns false if `limit` passes first.
     package func waitUntilCurrent(within limit: Duration) async -> Bool {
         let current = replica.current

@@ -5,22 +5,31 @@ package struct BucketView: Sendable {
     /// Each list is sorted oldest first.
     package private(set) var items: [BucketItem.Key: [BucketItem]] = [:]
 
-    package init(_ items: some Sequence<BucketItem> = []) { for item in items { insert(item) } }
+    package init(_ items: some Sequence<BucketItem> = []) { insert(contentsOf: items) }
 
     /// The items of a key, oldest first, also if their contents are missing.
     package subscript(key: BucketItem.Key) -> [BucketItem] { items[key] ?? [] }
 
-    /// Adds an item; of two with one ID, the first creation and the last use count.
-    package mutating func insert(_ item: BucketItem) {
-        var list = items.removeValue(forKey: item.key) ?? []
-        if let known = list.firstIndex(where: { $0.id == item.id }) {
-            list[known].created = min(list[known].created, item.created)
-            list[known].lastUsed = max(list[known].lastUsed, item.lastUsed)
-        } else {
-            list.append(item)
+    package mutating func insert(_ item: BucketItem) { insert(contentsOf: [item]) }
+
+    /// Adds items; of two with one ID, the first creation and the last use count.
+    package mutating func insert(contentsOf added: some Sequence<BucketItem>) {
+        var shared: Set<BucketItem.Key> = []
+        for item in added {
+            items[item.key, default: []].append(item)
+            if items[item.key]?.count != 1 { shared.insert(item.key) }
         }
-        if list.count > 1 { list.sort { ($0.created, $0.version) < ($1.created, $1.version) } }
-        items[item.key] = list
+        for key in shared {
+            let merged = Dictionary(self[key].map { ($0.id, $0) }) { known, other in
+                var item = known
+                (item.created, item.lastUsed) = (min(known.created, other.created), max(known.lastUsed, other.lastUsed))
+                return item
+            }
+            items[key] = merged.values.sorted {
+                ($0.created, $0.version, $0.access.level.rawValue, $0.access.scope)
+                    < ($1.created, $1.version, $1.access.level.rawValue, $1.access.scope)
+            }
+        }
     }
 
     package func contains(_ key: BucketItem.Key) -> Bool { items[key] != nil }

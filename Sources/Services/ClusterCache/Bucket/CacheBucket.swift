@@ -15,7 +15,7 @@ package protocol CacheBucket: AnyObject, Sendable {
     var isReadOnly: Bool { get }
     /// Whether the last upload of a drain has left nothing behind.
     var hasDrained: Bool { get }
-    /// Returns the items of some keys, and the intact layers and blobs that they need.
+    /// Returns the items of some keys, without layers and blobs that are damaged.
     ///
     /// It reads parts of the index's tables only while the bucket is usable; a failure makes it unusable.
     func lookUp(_ keys: [BucketItem.Key]) async -> BucketView
@@ -38,6 +38,13 @@ package protocol CacheBucket: AnyObject, Sendable {
     ) async throws
     /// Passes the bytes of a blob to `sink` in order; the caller verifies them.
     func read(blob: Digest, to sink: ([UInt8]) throws -> Void) async throws
+}
+
+extension CacheBucket {
+    /// Returns those items whose layers and blobs the bucket has; each of those may cost a request.
+    package func complete(_ items: [BucketItem]) async -> [BucketItem] {
+        await items.filter(lookUp(items.flatMap(\.contents)).isComplete)
+    }
 }
 
 /// A service that keeps one kind of item in the bucket.

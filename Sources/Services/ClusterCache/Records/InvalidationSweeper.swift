@@ -1,4 +1,4 @@
-internal import CacheMap
+package import CacheMap
 package import CacheRecords
 package import Cluster
 package import ClusterModel
@@ -31,14 +31,16 @@ package struct InvalidationSweeper: NodeComponent {
         }
         for await _ in invalidations.changes {
             // First, because the compaction forgets entries that have expired.
-            await sweep()
+            await Self.sweep(invalidations.table, in: store, digests: digests, logger: logger)
             await invalidations.compact()
             try? await Task.sleep(for: Self.sweepDelay)
         }
     }
 
-    private func sweep() async {
-        let table = invalidations.table
+    /// Deletes the records that a table invalidates.
+    package static func sweep(
+        _ table: InvalidationTable, in store: RecordStore, digests: CacheMapShell, logger: Logger
+    ) async {
         do {
             let deleted = try await BlockingThread.run { try store.sweep(table) }
             guard !deleted.isEmpty else { return }

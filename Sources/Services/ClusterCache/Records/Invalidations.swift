@@ -18,14 +18,20 @@ package final class Invalidations: Sendable {
 
     /// Opens the maps, and adds the `former` entries of `RecordStore.formerInvalidations`.
     ///
-    /// A `catchUp` waits until the `users` have applied the entries.
-    package init(maps: ReplicatedMaps, former: [Invalidation] = [], users: ResultUsers, seed: UInt64) throws {
+    /// A `catchUp` waits until the `users` have applied the entries, and until `sweep` has deleted this node's records
+    /// that a table invalidates, which stands for the entries that expired while this node was away.
+    package init(
+        maps: ReplicatedMaps, former: [Invalidation] = [], users: ResultUsers, seed: UInt64,
+        sweep: @escaping @Sendable (InvalidationTable) async -> Void
+    ) throws {
         let (changes, changed) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
         (self.changes, clock) = (changes, maps.clock)
         random = Mutex(SplitMix64(seed: seed))
         steps = try maps.open(
             Invalidation.self, named: "invalidations", importing: former.filter { ResultRevocation(former: $0) == nil }
-        ) { added, _ in
+        ) { added, table in
+            var missed = InvalidationTable()
+            if !missed.merge(table().horizons(forMissedAmong: added)).isEmpty { await sweep(missed) }
             for user in users.all { await user.invalidated(added) }
             changed.yield()
         }
@@ -86,6 +92,9 @@ package final class Invalidations: Sendable {
     package func catchUp(with coordinator: PeerID) async -> Bool {
         await steps.catchUp(with: coordinator) ? true : await catchUp(within: Self.quorumTimeout)
     }
+
+    /// Catches up with a peer, unless this node has done so with any since it started; returns false if that fails.
+    func catchUpOnce(with peer: PeerID) async -> Bool { steps.hasCaughtUp ? true : await steps.catchUp(with: peer) }
 
     /// Revokes results, waits like `publish`, and returns the generation of the rule and why it is not durable.
     package func revoke(_ selection: ResultSelection) async -> (generation: Int64, failure: String?) {

@@ -191,9 +191,10 @@ package final class RecordIndex: RecordProvider {
         let marks = (record.result.lineage.runs + record.reads.runs).flatMap { run in
             let mark = Invalidation.mark(of: run.key)
             return reader.readable.map { (run: run, scope: $0, key: BucketItem.Key(.record, mark.scoped($0).digest)) }
-        }.filter { bucket.mayContain($0.key) }
-        guard !marks.isEmpty else { return false }
+        }
         let view = await bucket.lookUp(marks.map(\.key))
+        // They must stay as long as the refreshed results, for a node that returns with an earlier one.
+        for item in view.items.values.joined() { bucket.use(item) }
         let entries = marks.flatMap { run, scope, key in
             view[key].compactMap {
                 Invalidation(
@@ -249,8 +250,9 @@ package final class RecordIndex: RecordProvider {
         guard let bucket, bucket.isUsable else { return nil }
         let view = await bucket.lookUp(searches.map { .init(.record, $0.key.digest) })
         for search in searches where bucket.isUsable {
-            for item in view[.init(.record, search.key.digest)] where view.isComplete(item) {
-                guard let record = await search.accepted(FoundRecord(item)) else { continue }
+            for item in view[.init(.record, search.key.digest)] {
+                guard let record = await search.accepted(FoundRecord(item)), await !bucket.complete([item]).isEmpty
+                else { continue }
                 bucket.use(item)
                 return record
             }
@@ -391,6 +393,7 @@ package final class RecordIndex: RecordProvider {
                 key: $0.record.scopedKey, canonicalKey: $0.record.canonicalKey, outputs: $0.record.result.outputs,
                 created: now, lastUsed: now, cost: 0, description: $0.name)
             (stored.lineage, stored.scope) = ($0.record.result.lineage, $0.record.scope)
+            stored.sourceMark = $0.record.sourceMark
             return stored
         }
         guard !new.isEmpty else { return }

@@ -30,7 +30,11 @@ package struct RecordServer: NodeComponent {
     }
 
     package func register(in services: inout PeerServiceRegistry) {
-        services.register(unary: .have) { request, _ in try have(request) }
+        services.register(unary: .have) { request, caller in
+            // The caller may have forgotten a refresh that this node's records predate.
+            guard await records.invalidations.catchUpOnce(with: caller) else { throw CancellationError() }
+            return try have(request)
+        }
         services.register(unary: .lease) { request, _ in try lease(request) }
     }
 
