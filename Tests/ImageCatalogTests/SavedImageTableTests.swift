@@ -163,21 +163,25 @@ struct SavedImageTableTests {
         try save(try Self.image(1, scope: "b"), in: table)
     }
 
-    @Test func `a team that saves twice as much as the table holds gets a shorter time to live, and no other does`()
-        throws
-    {
-        let (policies, week) = (ScopePolicies(), Int64(7 * 86_400))
+    @Test(arguments: [100_000, 50_000] as [Int64])
+    func `a team that saves more than the table or its share holds gets a shorter time to live, and no other does`(
+        teamQuota: Int64
+    ) throws {
+        var (policies, limited) = (ScopePolicies(), ScopePolicy())
+        limited.savedImageQuota = teamQuota
+        policies.tables[try #require(ScopePattern("a"))] = limited
+        let week = Int64(7 * 86_400)
         let (large, small) = (try #require(CacheScope("a")), try #require(CacheScope("b")))
         var table = Self.table([try Self.image(1, scope: "b", expires: .max)])
         for now in stride(from: 0, to: 12 * 86_400, by: 3_600) as StrideTo<Int64> {
             table.remove(table.expired(at: now))
-            let expires = now + table.lifetime(in: large, ttl: week, policies, capacity: 500)
+            let expires = now + table.lifetime(in: large, ttl: week, quota: 100_000, policies, capacity: 500)
             let images = try (0..<6).map { try Self.image(1, tag: "\(now)-\($0)", scope: "a", expires: expires) }
             table.merge(images.map { SavedImageEntry($0, stamp: now, writer: Self.nodes[0]) })
-            #expect(table.count <= 500)
+            #expect(table.count <= 500 * teamQuota / 100_000)
         }
-        #expect(table.lifetime(in: large, ttl: week, policies, capacity: 500) < week)
-        #expect(table.lifetime(in: small, ttl: week, policies, capacity: 500) == week)
+        #expect(table.lifetime(in: large, ttl: week, quota: 100_000, policies, capacity: 500) < week)
+        #expect(table.lifetime(in: small, ttl: week, quota: 100_000, policies, capacity: 500) == week)
     }
 
     @Test(arguments: 0..<4) func `the node with the repository's earlier layers is preferred`(keeper: Int) throws {

@@ -49,13 +49,7 @@ extension SavedImageTable {
         guard let scope = images.first?.scope else { return [] }
         let counts = countsByScope
         let owners = Dictionary(uniqueKeysWithValues: Set(counts.keys + [scope]).map { ($0, policies.owner(of: $0)) })
-        let limits = policies.limits(of: scope, \.savedImageQuota, within: quota).sorted { $0.key.scope > $1.key.scope }
-        var usages = limits.map { owner, limit in
-            let share = min(1, max(Self.shareMin, Double(limit) / Double(max(1, quota))))
-            return Usage(
-                scope: owner.scope, limit: limit, share: owner == .root ? 1 : share,
-                members: Set(owners.values.filter(owner.contains).map(\.scope)))
-        }
+        var usages = Self.shares(of: scope, among: owners.values, quota: quota, policies)
         // A team that has used up its quota must gain nothing by narrowing its scope to an untrusted name.
         for (limited, policy) in policies.applying(to: scope) where policies.isUntrusted(scope) {
             if let limit = policy.savedImageQuota { usages.append(Usage(scope: limited, limit: limit)) }
@@ -105,18 +99,40 @@ extension SavedImageTable {
         return tombstones
     }
 
-    /// Returns the seconds for which a scope's new image is kept: `ttl`, or less if the table is filling up.
+    /// Returns the limits of a scope and of its ancestors, the nearest first, without any images.
+    private static func shares(
+        of scope: CacheScope, among owners: some Sequence<DiskOwner>, quota: Int64, _ policies: ScopePolicies
+    ) -> [Usage] {
+        policies.limits(of: scope, \.savedImageQuota, within: quota).sorted { $0.key.scope > $1.key.scope }.map {
+            owner, limit in
+            let share = min(1, max(shareMin, Double(limit) / Double(max(1, quota))))
+            return Usage(
+                scope: owner.scope, limit: limit, share: owner == .root ? 1 : share,
+                members: Set(owners.filter(owner.contains).map(\.scope)))
+        }
+    }
+
+    /// Returns the seconds for which a scope's new image is kept: `ttl`, or less if the table or its share is filling up.
     ///
-    /// An eviction frees no entry, because its tombstone lasts. So in the last quarter of the table, the images of the
-    /// teams with at least an equal part of it expire earlier: each eighth of that quarter halves their time, down to an hour.
+    /// An eviction frees no entry, because its tombstone lasts. So in the last quarter of a share, new images expire earlier:
+    /// each eighth of that quarter halves their time, down to an hour. For the whole table, that applies only to the teams
+    /// with at least an equal part of it.
     package func lifetime(
-        in scope: CacheScope, ttl: Int64, _ policies: ScopePolicies, capacity: Int = StateLimit.savedImages.capacity
+        in scope: CacheScope, ttl: Int64, quota: Int64, _ policies: ScopePolicies,
+        capacity: Int = StateLimit.savedImages.capacity
     ) -> Int64 {
-        let (reserve, free) = (capacity / 4, capacity - count)
-        guard free < reserve else { return ttl }
-        let teams = Dictionary(countsByScope.map { (policies.owner(of: $0).team, $1) }, uniquingKeysWith: +)
-        guard teams[policies.owner(of: scope).team, default: 0] * teams.count >= count else { return ttl }
-        return min(ttl, max(Self.evictionAgeMin, ttl >> (1 + 8 * (reserve - free) / reserve)))
+        let counts = countsByScope.map { (owner: policies.owner(of: $0), count: $1) }
+        let teams = Dictionary(counts.map { ($0.team, $1) }, uniquingKeysWith: +)
+        var fills = Self.shares(of: scope, among: counts.map(\.owner), quota: quota, policies)
+            .filter { $0.part(of: capacity) < capacity }.map { share in
+                (counts.reduce(0) { $0 + (share.contains($1.owner.scope) ? $1.count : 0) }, share.part(of: capacity))
+            }
+        if teams[policies.owner(of: scope).team, default: 0] * teams.count >= count { fills.append((count, capacity)) }
+        return fills.reduce(ttl) { shortest, fill in
+            let (reserve, free) = (max(1, fill.1 / 4), fill.1 - fill.0)
+            guard free < reserve else { return shortest }
+            return min(shortest, max(Self.evictionAgeMin, ttl >> (1 + 8 * (reserve - free) / reserve)))
+        }
     }
 
     /// Returns the images that a save may evict, by team, with the first to go last; `others` are sorted newest first.
@@ -163,7 +179,9 @@ extension SavedImageTable {
 
         func share(of team: DiskOwner, inBytes: Bool) -> Int64 { teams[team]?[inBytes ? 0 : 1] ?? 0 }
 
-        func allows(_ count: Int, of total: Int) -> Bool { count <= Int((fraction * Double(total)).rounded()) }
+        func allows(_ count: Int, of total: Int) -> Bool { count <= part(of: total) }
+
+        func part(of total: Int) -> Int { Int((fraction * Double(total)).rounded()) }
 
         mutating func count(_ image: SavedImage, _ change: Int, of team: DiskOwner = .root) {
             guard contains(image.scope) else { return }

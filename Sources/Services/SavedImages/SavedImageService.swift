@@ -387,7 +387,7 @@ extension SavedImageService: SavedImageWriter {
     private func dated(_ image: SavedImage, in table: SavedImageTable) -> SavedImage {
         var image = image
         image.created = UnixTime.seconds
-        image.expires = image.created + table.lifetime(in: image.scope, ttl: ttl(in: image.scope), scopes)
+        image.expires = image.created + table.lifetime(in: image.scope, ttl: ttl(in: image.scope), quota: quota, scopes)
         return image
     }
 
