@@ -211,6 +211,9 @@ final class BucketUploader: Sendable {
                 add(item)
             }
         }
+        for offer in offers where offer.items.contains(where: { items[$0.id] != nil }) {
+            for item in offer.listings { items[item.id] = item }
+        }
         if !items.isEmpty { try await client.index.write(Array(items.values), from: index) }
         unpublished.withLock { $0 = [:] }
         client.state.withLock { $0.queued = $0.queued.filter { queued[$0.key] == nil } }

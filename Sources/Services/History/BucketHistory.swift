@@ -44,8 +44,8 @@ package final class BucketHistory: BucketSource {
             var whole = BucketItem(Self.key(of: entry.reference), access: access, value: entry.encoded(), at: time)
             whole.contents = entry.blobs.filter { $0.size <= Self.blobBytesMax }.map { .init(.blob, $0.digest) }
             let listed = BucketItem(Self.key(ofHour: time / 3_600), access: access, value: outline.encoded(), at: time)
-            var offer = UploadRound.Offer([whole, listed], cost: 0)
-            offer.blobs = store.blobs
+            var offer = UploadRound.Offer([whole], cost: 0)
+            (offer.blobs, offer.listings) = (store.blobs, [listed])
             round.offers.append(offer)
         }
     }

@@ -73,6 +73,8 @@ package struct UploadRound: Sendable {
         package var base: Digest?
         /// The store that has the items' blobs, unless it is the node's main one.
         package var blobs: ContentStore?
+        /// Are written with the items, but never looked up, because their keys have many items.
+        package var listings: [BucketItem] = []
 
         package init(_ items: [BucketItem], cost: Double, base: Digest? = nil) {
             (self.items, self.cost, self.base) = (items, cost, base)
