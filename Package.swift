@@ -333,7 +333,7 @@ let package = Package(
                 "Dashboard",
                 "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection",
                 "GoFormats", "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "OCI",
-                "Processes", "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit",
+                "Processes", "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Tasks", "Telemetry", "TOMLKit",
                 "TraceExport", "Worker", argumentParser, grpcCore, logging, protobuf,
             ],
             swiftSettings: own, linkerSettings: [staticRuntime]),
@@ -445,8 +445,8 @@ let package = Package(
         tests(
             "EndToEndTests",
             [
-                "Archive", "Client", "ClusterModel", "Files", "HTTP", "Interfaces", "OCI", "Protos", "Provenance",
-                "RegistryFixtures", "RemoteCache", "Snapshots", "Transfer", grpcCore,
+                "Archive", "Client", "ClusterModel", "ControlAPI", "Files", "GRPCTransport", "HTTP", "Interfaces",
+                "OCI", "Protos", "Provenance", "RegistryFixtures", "RemoteCache", "Snapshots", "Transfer", grpcCore,
             ]),
         tests("FilesTests", ["Files", "Rootless"]),
         tests("FileSyncTests", ["Files", "FileSync", "Interfaces", "OCI", "Protos", protobuf]),

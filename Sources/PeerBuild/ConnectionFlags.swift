@@ -15,17 +15,7 @@ struct ConnectionFlags: ParsableArguments {
             valueName: "address"))
     var address: String?
 
-    @Option(name: .customLong("tlscacert"), help: "Trust only node certificates signed by this CA")
-    var authority: String?
-
-    @Option(name: .customLong("tlscert"), help: "Path to the TLS client certificate")
-    var certificate: String?
-
-    @Option(name: .customLong("tlskey"), help: "Path to the TLS client key")
-    var key: String?
-
-    @Option(name: .customLong("tlsservername"), help: "Name in the node's certificate (default: the host in --addr)")
-    var serverName: String?
+    @OptionGroup var tlsFlags: TLSFlags
 
     /// The addresses to try, and whether the user chose them.
     struct Choice: Hashable {
@@ -36,6 +26,10 @@ struct ConnectionFlags: ParsableArguments {
     /// Returns the addresses from `--addr`, `PEERBUILD_HOST` or `BUILDKIT_HOST`, or else the user's and the system's
     /// sockets.
     func choice(environment: [String: String]) throws(APIAddressError) -> Choice {
+        try Self.choice(address, environment: environment)
+    }
+
+    static func choice(_ address: String?, environment: [String: String]) throws(APIAddressError) -> Choice {
         for text in [address, environment["PEERBUILD_HOST"], environment["BUILDKIT_HOST"]] {
             guard let text, !text.isEmpty else { continue }
             return Choice(addresses: try APIAddress.list(text), isExplicit: true)
@@ -44,17 +38,7 @@ struct ConnectionFlags: ParsableArguments {
         return Choice(addresses: own + [.standard], isExplicit: false)
     }
 
-    var tls: NodeConnection.TLS? {
-        guard authority != nil || certificate != nil || key != nil else { return nil }
-        return NodeConnection.TLS(
-            authority: authority, certificate: certificate, key: key, serverName: serverName)
-    }
-
-    mutating func validate() throws {
-        if (certificate == nil) != (key == nil) {
-            throw ValidationError("--tlscert and --tlskey must be used together")
-        }
-    }
+    var tls: NodeConnection.TLS? { tlsFlags.tls }
 
     /// Runs `body` with a connection to the first node that answers.
     func withNode<Result: Sendable>(
@@ -92,6 +76,33 @@ struct ConnectionFlags: ParsableArguments {
         } catch {
             await embedded.stop()
             throw error
+        }
+    }
+}
+
+/// The flags for mutual TLS.
+struct TLSFlags: ParsableArguments {
+    @Option(name: .customLong("tlscacert"), help: "Trust only node certificates signed by this CA")
+    var authority: String?
+
+    @Option(name: .customLong("tlscert"), help: "Path to the TLS client certificate")
+    var certificate: String?
+
+    @Option(name: .customLong("tlskey"), help: "Path to the TLS client key")
+    var key: String?
+
+    @Option(name: .customLong("tlsservername"), help: "Name in the node's certificate (default: the host in --addr)")
+    var serverName: String?
+
+    var tls: NodeConnection.TLS? {
+        guard authority != nil || certificate != nil || key != nil else { return nil }
+        return NodeConnection.TLS(
+            authority: authority, certificate: certificate, key: key, serverName: serverName)
+    }
+
+    mutating func validate() throws {
+        if (certificate == nil) != (key == nil) {
+            throw ValidationError("--tlscert and --tlskey must be used together")
         }
     }
 }

@@ -26,7 +26,8 @@ struct PeerBuildCommand: AsyncParsableCommand {
             CommandGroup(
                 name: "Build",
                 subcommands: [
-                    BuildCommand.self, AttachCommand.self, CancelCommand.self, ReplayCommand.self, WhyCommand.self,
+                    ConnectCommand.self, BuildCommand.self, AttachCommand.self, CancelCommand.self, ReplayCommand.self,
+                    WhyCommand.self,
                     ExplainCommand.self, HistoryCommand.self, ImageCommand.self,
                 ]),
             CommandGroup(

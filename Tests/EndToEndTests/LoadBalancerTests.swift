@@ -72,7 +72,7 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 let deployment = try await Deployment(in: workspace)
                 _ = try await deployment.startHAProxy(
-                    replacing: isFullSize ? [:] : ["tcp-ut 15s": "tcp-ut 2s", "srvtcpka-idle 5s": "srvtcpka-idle 1s"])
+                    replacing: ["tcp-ut 15s": "tcp-ut 2s", "srvtcpka-idle 5s": "srvtcpka-idle 1s"])
                 try await deployment.buildThrough("killed") { try await $0.crash() }
                 let errors = try await deployment.buildThrough("power") { try await deployment.cutPower(of: $0) }
                 // HAProxy has to close the connection, because buildx has no timeout of its own. Version 2.6.12 does

@@ -70,6 +70,64 @@ extension EndToEnd {
             }
         }
 
+        @Test func `the proxy of a job renews its login with the current token`() async throws {
+            try await withWorkspace { workspace in
+                let issuer = try await Self.startIssuer(in: workspace)
+                defer { Task { try? await issuer.stop() } }
+                let (peerbuild, path) = (try TestNode.binary(), workspace.path)
+                try await workspace.check([peerbuild, "cert", "init", "127.0.0.1", "--ca-dir", path + "/ca"])
+                let rules = """
+                    [login]
+                    ca-key = "\(path)/ca/ca-key.pem"
+                    ttl = "60s"
+                    [[login.rule]]
+                    provider = "github"
+                    issuer = "http://\(issuer.host)"
+                    token-file = "\(try workspace.write("node-token\n", to: "node-token"))"
+                    claims = { repository_id = "1" }
+                    scope = "shop/{branch}"
+                    """
+                let (port, address) = (
+                    try DockerRegistry.freePort(), "tcp://127.0.0.1:\(try DockerRegistry.freePort())"
+                )
+                let flags = [
+                    "--addr", address, "--http", "0.0.0.0:\(port)", "--config",
+                    try workspace.write(rules, to: "a.toml"),
+                ]
+                try await TestNode("a", in: workspace, keyFile: nil, more: Self.flags(path + "/ca/node") + flags)
+                    .start()
+                var proxy: Command?
+                for branch in ["first", "second"] {
+                    let payload = """
+                        {"iss":"http://\(issuer.host)","aud":"peerbuild","repository":"acme/shop","repository_id":"1",\
+                        "event_name":"push","ref":"refs/heads/\(branch)","run_id":"9",\
+                        "exp":\(Int(Date().timeIntervalSince1970) + 300)}
+                        """
+                    let token = try await workspace.check([
+                        "sh", "-c", Self.signScript, "-", #"{"alg":"RS256","kid":"1"}"#, payload, path + "/issuer.key",
+                    ])
+                    let login = [
+                        "--login", "https://127.0.0.1:\(port)", "--token-file", try workspace.write(token, to: "token"),
+                    ]
+                    let authority = try Data(contentsOf: URL(filePath: path + "/ca/ca.pem")).base64EncodedString()
+                    proxy =
+                        try proxy
+                        ?? workspace.start(
+                            [peerbuild, "connect", address, "--listen", "unix://\(path)/proxy.sock"] + login,
+                            environment: ["PEERBUILD_TLSCACERT_DATA": authority, "TMPDIR": path])
+                    try await eventually("the scope is shop/\(branch)", within: 40, state: { proxy?.errors ?? "" }) {
+                        try await workspace.run([peerbuild, "whoami", "--addr", "unix://\(path)/proxy.sock"]).output
+                            .contains("shop/" + branch)
+                    }
+                }
+                proxy?.send(SIGTERM)
+                #expect(try await proxy?.end().status == 0)
+                #expect(
+                    try FileManager.default.contentsOfDirectory(atPath: path).allSatisfy { !$0.hasPrefix("peerbuild-") }
+                )
+            }
+        }
+
         private func scenario(
             _ workspace: Workspace, _ issuer: LoopbackHTTPServer, _ download: LoopbackHTTPServer,
             _ release: DispatchSemaphore

@@ -7,7 +7,8 @@ internal import Glibc
 ///
 /// The background process provides secrets, SSH agents, credentials and output destinations for the whole build, so no
 /// node stores them. It also handles failover. It shares the command's standard input and standard error until the
-/// context is uploaded. Then it writes the build's reference to a pipe, and the command exits.
+/// context is uploaded. Then it writes the build's reference to a pipe, and the command exits. `peerbuild connect` starts
+/// its proxy in the same way.
 enum BackgroundClient {
     /// Set in the environment of the background process.
     private static let variable = "PEERBUILD_BACKGROUND_CLIENT"
@@ -101,7 +102,7 @@ enum BackgroundClient {
         let program = try FileManager.default.destinationOfSymbolicLink(atPath: "/proc/self/exe")
         let code = posix_spawn(&process, program, &actions, &attributes, arguments + [nil], variables + [nil])
         guard code == 0 else {
-            throw CommandError("--detach: \(program) cannot be started: \(String(cString: strerror(code)))")
+            throw CommandError("\(program) cannot be started in the background: \(String(cString: strerror(code)))")
         }
         return process
     }

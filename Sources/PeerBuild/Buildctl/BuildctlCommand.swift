@@ -130,8 +130,9 @@ struct BuildctlFlags: ParsableArguments {
     private func withTLSDirectory() throws -> ConnectionFlags {
         var flags = node
         // Scripts pass unset variables as empty values.
-        for path in [\ConnectionFlags.authority, \.certificate, \.key, \.serverName] where flags[keyPath: path] == "" {
-            flags[keyPath: path] = nil
+        for path in [\TLSFlags.authority, \.certificate, \.key, \.serverName] where flags.tlsFlags[keyPath: path] == ""
+        {
+            flags.tlsFlags[keyPath: path] = nil
         }
         guard let directory = tlsDirectory, !directory.isEmpty else { return flags }
         guard flags.tls == nil else {
@@ -142,9 +143,9 @@ struct BuildctlFlags: ParsableArguments {
             else { throw CommandError("--tlsdir \(directory) has neither \(names.joined(separator: " nor "))") }
             return path
         }
-        flags.authority = try file("ca.pem", "ca.crt")
-        flags.certificate = try file("cert.pem", "tls.crt")
-        flags.key = try file("key.pem", "tls.key")
+        flags.tlsFlags.authority = try file("ca.pem", "ca.crt")
+        flags.tlsFlags.certificate = try file("cert.pem", "tls.crt")
+        flags.tlsFlags.key = try file("key.pem", "tls.key")
         return flags
     }
 }

@@ -240,7 +240,7 @@ struct CertCommand: ParsableCommand {
     }
 
     /// Quotes a word for a POSIX shell, if necessary.
-    private static func quoted(_ text: String) -> String {
+    static func quoted(_ text: String) -> String {
         text.allSatisfy { isPlain($0) || "=,".contains($0) }
             ? text : "'" + text.replacingOccurrences(of: "'", with: #"'\''"#) + "'"
     }

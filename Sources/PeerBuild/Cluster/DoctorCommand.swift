@@ -26,7 +26,8 @@ struct DoctorCommand: AsyncParsableCommand {
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
-        var findings = APITLS.diagnoseValidity(certificate: node.certificate, authority: node.authority)
+        var findings = APITLS.diagnoseValidity(
+            certificate: node.tlsFlags.certificate, authority: node.tlsFlags.authority)
         do {
             findings += try await diagnoseCluster(environment)
         } catch let error as UnreachableError {

@@ -10,14 +10,10 @@ struct LoginCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "login", abstract: "Exchange a CI job's OIDC token for a client certificate",
         discussion: """
-            Without --token-file, the token is $\(tokenVariable), is requested from GitHub Actions, or is \
-            read from \(kubernetesTokenPath) (Kubernetes). Prints the `docker buildx create` command that uses the \
+            Without --token-file, the token is $\(TokenFlags.tokenVariable), is requested from GitHub Actions, or is \
+            read from \(TokenFlags.kubernetesTokenPath) (Kubernetes). Prints the `docker buildx create` command that uses the \
             certificate.
             """)
-
-    private static let tokenVariable = "PEERBUILD_ID_TOKEN"
-    private static let kubernetesTokenPath = "/var/run/secrets/peerbuild/token"
-    private static let responseBytesMax = 64 << 10
 
     @Argument(help: "HTTP port of a node or load balancer, such as https://builds.example.com:7980")
     var url: String
@@ -25,18 +21,40 @@ struct LoginCommand: AsyncParsableCommand {
     var authority: String
     @Option(help: ArgumentHelp("Directory for ca.pem, cert.pem and key.pem, which are replaced", valueName: "dir"))
     var out: String
-    @Option(help: ArgumentHelp("Read the token from this file", valueName: "path"))
-    var tokenFile: String?
-    @Option(help: "Audience of the token that is requested from GitHub Actions")
-    var audience = LoginSettings.defaultAudience
-    @Flag(help: "Log in as a guest if the job has no token, as in a pull request from a fork")
-    var allowGuest = false
+    @OptionGroup var token: TokenFlags
     @Option(
         help: ArgumentHelp(
             "Address in the printed command (default: port 1234 of the URL's host)", valueName: "address"))
     var addr: String?
 
     func run() async throws {
+        let key = try CertificateAuthority.makeClientKey()
+        let certificate = try await token.certificate(for: key.publicKey, at: url, authority: authority).text
+        let ca = try TokenFlags.read(authority)
+        for name in ["ca", "cert", "key"] { unlink("\(out)/\(name).pem") }
+        try CertCommand.write([("ca.pem", ca), ("key.pem", key.privateKey), ("cert.pem", certificate)], to: out)
+        let address = addr ?? "tcp://\(HTTPAddress(url)?.host ?? ""):1234"
+        Terminal.printResult(CertCommand.buildxCommand(directory: out, address: address))
+    }
+}
+
+/// The flags that select the OIDC token of a login.
+struct TokenFlags: ParsableArguments {
+    static let tokenVariable = "PEERBUILD_ID_TOKEN"
+    static let kubernetesTokenPath = "/var/run/secrets/peerbuild/token"
+    private static let responseBytesMax = 64 << 10
+
+    @Option(help: ArgumentHelp("Read the token from this file", valueName: "path"))
+    var tokenFile: String?
+    @Option(help: "Audience of the token that is requested from GitHub Actions")
+    var audience = LoginSettings.defaultAudience
+    @Flag(help: "Log in as a guest if the job has no token, as in a pull request from a fork")
+    var allowGuest = false
+
+    /// Exchanges the token for the certificate of a public key, at the HTTP port `url`; `authority` is the CA's file.
+    func certificate(
+        for publicKey: [UInt8], at url: String, authority: String
+    ) async throws -> (text: String, isGuest: Bool) {
         guard let server = HTTPAddress(url), server.scheme == "https" else {
             throw CommandError(usage: "\"\(url)\" must be a URL with https, such as https://builds.example.com:7980")
         }
@@ -49,19 +67,16 @@ struct LoginCommand: AsyncParsableCommand {
                     + "\(Self.tokenVariable) in id_tokens, in a pod mount one at \(Self.kubernetesTokenPath), "
                     + "or use --token-file or --allow-guest")
         }
-        let key = try CertificateAuthority.makeClientKey()
         var request = HTTPRequest(url: server.origin + AccessRules.loginPath + (token == nil ? "?guest=true" : ""))
         request.trust.authorities = Array(ca.utf8)
-        request.set("Public-Key", Data(key.publicKey).base64EncodedString())
+        request.set("Public-Key", Data(publicKey).base64EncodedString())
         if let token { request.set("Authorization", "Bearer " + token.filter { !$0.isWhitespace }) }
         let certificate = try await Self.send(request, with: client, to: "log in at \(server.origin)")
         guard certificate.hasPrefix("-----BEGIN CERTIFICATE-----") else {
             throw CommandError("\(server.origin) sent no certificate; name the HTTP port of a node")
         }
-        for name in ["ca", "cert", "key"] { unlink("\(out)/\(name).pem") }
-        try CertCommand.write([("ca.pem", ca), ("key.pem", key.privateKey), ("cert.pem", certificate)], to: out)
         if token == nil { Terminal.printError("The job has no OIDC token, so it is logged in as a guest.") }
-        Terminal.printResult(CertCommand.buildxCommand(directory: out, address: addr ?? "tcp://\(server.host):1234"))
+        return (certificate, token == nil)
     }
 
     private func findToken(with client: HTTPClient) async throws -> String? {
@@ -98,7 +113,7 @@ struct LoginCommand: AsyncParsableCommand {
         }
     }
 
-    private static func read(_ path: String) throws -> String {
+    static func read(_ path: String) throws -> String {
         guard let data = try? FileHandle(forReadingAtPath: path)?.readToEnd() else {
             throw CommandError("\(path) is empty or cannot be read; check the path and its permissions")
         }

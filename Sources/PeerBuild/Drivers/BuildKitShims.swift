@@ -17,6 +17,8 @@ enum BuildKitShims {
             // buildx expects four words, and reads the third.
             let version = PeerBuildCommand.version
             Terminal.printResult("\(name) peerbuild \(APIRelease.text(ofNode: version)) \(version)")
+        } else if name == "buildkitd", let proxy = proxyArguments(rest) {
+            try await ConnectCommand.parseOrExit(proxy).run()
         } else if name == "buildkitd" {
             let flags = try BuildkitdArguments(rest)
             try await NodeCommand.parseOrExit(flags.passed).run(as: flags)
@@ -24,5 +26,23 @@ enum BuildKitShims {
             await BuildctlCommand.runOrExit(rest)
         }
         return true
+    }
+
+    /// Returns the arguments of `peerbuild connect` for those of buildkitd; nil unless they have `--connect`.
+    static func proxyArguments(_ arguments: [String]) -> [String]? {
+        var rest = arguments.flatMap {
+            $0.hasPrefix("--") ? $0.split(separator: "=", maxSplits: 1).map(String.init) : [$0]
+        }[...]
+        guard rest.contains("--connect") else { return nil }
+        var passed = ["--listen", BuildkitdArguments.socket]
+        while let argument = rest.popFirst() {
+            switch argument {
+            case "--connect", "--debug": break
+            // buildx adds these, which the nodes decide.
+            case "--allow-insecure-entitlement", "--config": _ = rest.popFirst()
+            default: passed.append(argument == "--addr" ? "--listen" : argument)
+            }
+        }
+        return passed
     }
 }

@@ -93,6 +93,12 @@ package final class GitSource: Sendable {
         } else {
             let authentication = try await self.authentication(request, context)
             revision = try await lookUp(authentication)
+            let name = "git \(request.remote.url) \(request.pinned ?? request.ref)"
+            if let pinned = try await sessions.first?.pin(name, to: revision.object), pinned != revision.object,
+                GitRequest.isCommit(pinned)
+            {
+                revision = GitRevision(ref: revision.ref, object: pinned)
+            }
             revision.isResolvedAnonymously = authentication.isAnonymous
             try revision.check(request.checksum)
         }

@@ -3,6 +3,7 @@ internal import Interfaces
 internal import Protos
 internal import SwiftProtobuf
 internal import Synchronization
+internal import Tasks
 
 /// Signals that a draining node has ended a build, which continues on another node.
 package struct BuildMigrated: Error, Sendable, CustomStringConvertible {
@@ -12,65 +13,80 @@ package struct BuildMigrated: Error, Sendable, CustomStringConvertible {
     package var description: String { "the node at \(from) is draining; the build fails over to \(to)" }
 }
 
-/// Migrates a build away from a draining coordinator, after checking that another node accepts builds from this client.
-struct BuildMigration: Sendable {
+/// Migrates builds away from a draining coordinator, after checking that another node accepts builds from this client.
+final class BuildMigration: Sendable {
     /// The interval at which the client asks whether the coordinator wants to hand over the build.
     private static let pollInterval = Duration.seconds(1)
     /// The timeout of calls to the coordinator and to candidate nodes.
     private static let responseTimeout = Duration.seconds(5)
 
-    let reference: String
-    let coordinator: NodeConnection
+    private let coordinator: NodeConnection
     /// The addresses that the user specified.
-    let addresses: [APIAddress]
-    let tls: NodeConnection.TLS?
+    private let addresses: [APIAddress]
+    private let tls: NodeConnection.TLS?
+    private let references: @Sendable () async -> [String]?
+    /// The next node, and a promise that the coordinator has been told about all builds.
+    private let move = Mutex<(to: APIAddress, isHandedOver: Promise<Void>)?>(nil)
+
+    /// `references` returns the builds on the connection; nil if one of them cannot be repeated.
+    init(
+        coordinator: NodeConnection, addresses: [APIAddress], tls: NodeConnection.TLS?,
+        references: @escaping @Sendable () async -> [String]?
+    ) {
+        (self.coordinator, self.addresses, self.tls, self.references) = (coordinator, addresses, tls, references)
+    }
 
     private var options: CallOptions { NodeConnection.options(timeout: Self.responseTimeout) }
 
-    /// Runs the build on its coordinator.
+    /// Whether the coordinator is ending the builds, so that their errors mean nothing.
+    var hasBegun: Bool { move.withLock { $0 != nil } }
+
+    /// Runs the builds on their coordinator.
     ///
-    /// - Throws: `BuildMigrated`, or the error of `build`.
-    func during(_ build: @Sendable () async throws -> ClientBuild.Outcome) async throws -> ClientBuild.Outcome {
-        let next = Destination()
-        return try await withThrowingTaskGroup(of: Void.self) { group in
+    /// - Throws: `BuildMigrated`, or the error of `builds`.
+    func during<Result: Sendable>(_ builds: @Sendable () async throws -> Result) async throws -> Result {
+        try await withThrowingTaskGroup(of: Void.self) { group in
             defer { group.cancelAll() }
-            group.addTask { try await migrateWhenRequested(next) }
-            do { return try await build() } catch {
-                guard let to = next.address.withLock({ $0 }), !Task.isCancelled,
+            group.addTask { try await self.migrateWhenRequested() }
+            do { return try await builds() } catch {
+                guard let move = move.withLock({ $0 }), !Task.isCancelled,
                     (error as? SolveError)?.isCancelledByCommand != true,
                     !StandardOutput.hasBegun.load(ordering: .relaxed)
                 else { throw error }
-                throw BuildMigrated(from: coordinator.address, to: to)
+                // The steps of a build whose client merely disconnects are cancelled.
+                try await move.isHandedOver.value
+                throw BuildMigrated(from: coordinator.address, to: move.to)
             }
         }
     }
 
-    private final class Destination: Sendable { let address = Mutex<APIAddress?>(nil) }
-
-    private func migrateWhenRequested(_ next: Destination) async throws {
-        let request = Peerbuild_V1_HandOverRequest.with { $0.ref = reference }
+    private func migrateWhenRequested() async throws {
         while true {
             try await Task.sleep(for: Self.pollInterval)
+            guard let first = await references()?.first else { continue }
             let answer: Peerbuild_V1_HandOverResponse
             do {
-                answer = try await coordinator.builds.handOver(request, options: options)
+                answer = try await coordinator.builds.handOver(.with { $0.ref = first }, options: options)
             } catch let error as RPCError {
                 // buildkitd does not have this call.
                 if error.code == .unimplemented { return }
                 continue
             }
-            guard answer.wanted, let address = await nextNode(among: answer.nodes) else { continue }
-            // Output that is already on standard output cannot be written again.
-            guard !StandardOutput.hasBegun.load(ordering: .relaxed) else { return }
-            next.address.withLock { $0 = address }
-            do {
-                _ = try await coordinator.builds.handOver(
-                    .with { ($0.ref, $0.leaves) = (reference, true) }, options: options)
-                return
-            } catch let error as RPCError where error.code == .failedPrecondition {
-                // The node was uncordoned meanwhile.
-                next.address.withLock { $0 = nil }
+            guard answer.wanted, let address = await nextNode(among: answer.nodes), let all = await references()
+            else { continue }
+            let isHandedOver = Promise<Void>()
+            move.withLock { $0 = (address, isHandedOver) }
+            let refusals = await all.concurrentMap { [coordinator, options] reference -> Bool in
+                do {
+                    _ = try await coordinator.builds.handOver(
+                        .with { ($0.ref, $0.leaves) = (reference, true) }, options: options)
+                    return false
+                } catch { return [.failedPrecondition, .notFound].contains((error as? RPCError)?.code) }
             }
+            isHandedOver.fulfil(())
+            guard refusals.allSatisfy(\.self) else { return }
+            // The node was uncordoned meanwhile, or the builds have ended.
+            move.withLock { $0 = nil }
         }
     }
 

@@ -6,16 +6,16 @@ internal import Synchronization
 
 extension ClientBuild {
     /// The interval between health checks of the coordinator.
-    private static let healthCheckInterval = Duration.seconds(5)
+    private static let healthCheckInterval = Duration.seconds(1)
     /// The time without data after which a node counts as dead, if another node responds.
     ///
-    /// Nodes use the same for clients.
-    private static let idleTimeout = Duration.seconds(30)
+    /// Its peers have declared it dead by then.
+    private static let idleTimeout = Duration.seconds(10)
 
     /// The idle timeout if no other node responds either.
     private static let lastNodeIdleTimeout = Duration.seconds(300)
     /// The timeout of one health check.
-    private static let healthCheckTimeout = Duration.seconds(5)
+    static let healthCheckTimeout = Duration.seconds(5)
 
     /// A failed attempt that another node may complete.
     private struct FailedAttempt: Error {
@@ -40,43 +40,26 @@ extension ClientBuild {
         report: @escaping @Sendable (ProgressUpdate) async -> Void
     ) async throws -> Outcome {
         let reference = request.reference ?? randomID()
-        let hasFailedOver = Mutex(false)
         let failover = FailoverState()
-        var failoverOrder = addresses
         do {
-            while true {
+            return try await withMigration(at: addresses, tls: tls, onFailover: onFailover) {
+                connection, hasOtherNodes in
+                var run = ClientBuild(request, on: connection, reference: reference)
+                run.traits = failover.traitsOfNextAttempt(hasOtherNodes: hasOtherNodes)
+                run.failover = failover
+                if request.detachment != nil { run.traits.append("detached") }
+                // Output that is already on standard output cannot be written again.
+                let migration = BuildMigration(coordinator: connection, addresses: addresses, tls: tls) {
+                    StandardOutput.hasBegun.load(ordering: .relaxed) ? nil : [reference]
+                }
                 do {
-                    return try await withFailover(at: failoverOrder, tls: tls, onFailover: onFailover) {
-                        [failoverOrder] connection in
-                        var run = ClientBuild(request, on: connection, reference: reference)
-                        run.traits = ["keeps-reference"]
-                        if !FailoverPolicy(failoverOrder).alternatives(to: connection.address).isEmpty {
-                            run.traits.append("has-other-nodes")
-                        }
-                        if hasFailedOver.withLock({ exchange(&$0, with: true) }) {
-                            run.traits += ["has-moved"] + failover.traits
-                        }
-                        run.failover = failover
-                        if request.detachment != nil { run.traits.append("detached") }
-                        let migration = BuildMigration(
-                            reference: reference, coordinator: connection, addresses: addresses, tls: tls)
-                        do {
-                            var outcome = try await migration.during { [run] in try await run.run(report) }
-                            if wantsReport { outcome.report = await connection.report(of: reference) }
-                            await request.trace?.end(nil, at: connection)
-                            return outcome
-                        } catch {
-                            if !(error is BuildMigrated) { await request.trace?.end(error, at: connection) }
-                            throw error
-                        }
-                    }
-                } catch let move as BuildMigrated {
-                    onFailover(move.from, move)
-                    // The old address comes last: its node may be back by then, or it may be a load balancer.
-                    failoverOrder =
-                        [move.to] + Self.failoverOrder(after: move.from, in: addresses).filter { $0 != move.to } + [
-                            move.from
-                        ]
+                    var outcome = try await migration.during { [run] in try await run.run(report) }
+                    if wantsReport { outcome.report = await connection.report(of: reference) }
+                    await request.trace?.end(nil, at: connection)
+                    return outcome
+                } catch {
+                    if !(error is BuildMigrated) { await request.trace?.end(error, at: connection) }
+                    throw error
                 }
             }
         } catch var failure as SolveError where failure.isConnectionLost {
@@ -90,12 +73,34 @@ extension ClientBuild {
         }
     }
 
+    /// Like `withFailover`, but also follows a `BuildMigrated`, and tells `body` whether there are other nodes.
+    static func withMigration<Result: Sendable>(
+        at addresses: [APIAddress], tls: NodeConnection.TLS?, startTimeout: Duration? = nil,
+        onFailover: @Sendable (APIAddress, any Error) -> Void,
+        _ body: @escaping @Sendable (NodeConnection, _ hasOtherNodes: Bool) async throws -> Result
+    ) async throws -> Result {
+        var order = addresses
+        while true {
+            do {
+                return try await withFailover(at: order, tls: tls, startTimeout: startTimeout, onFailover: onFailover) {
+                    [order] in try await body($0, !FailoverPolicy(order).alternatives(to: $0.address).isEmpty)
+                }
+            } catch let move as BuildMigrated {
+                onFailover(move.from, move)
+                // The old address comes last: its node may be back by then, or it may be a load balancer.
+                order =
+                    [move.to] + failoverOrder(after: move.from, in: addresses).filter { $0 != move.to } + [move.from]
+            }
+        }
+    }
+
     /// Runs `body` on one node after another, as `FailoverPolicy` decides.
     static func withFailover<Result: Sendable>(
-        at addresses: [APIAddress], tls: NodeConnection.TLS?, onFailover: @Sendable (APIAddress, any Error) -> Void,
+        at addresses: [APIAddress], tls: NodeConnection.TLS?, startTimeout: Duration? = nil,
+        onFailover: @Sendable (APIAddress, any Error) -> Void,
         _ body: @escaping @Sendable (NodeConnection) async throws -> Result
     ) async throws -> Result {
-        var policy = FailoverPolicy(addresses)
+        var policy = FailoverPolicy(addresses, startTimeout: startTimeout)
         var reported: Set<APIAddress> = []
         let origin = ContinuousClock.now
         while true {
@@ -170,7 +175,8 @@ extension ClientBuild {
         var lastReceived = (bytes: connection.transport.receivedBytes, at: SuspendingClock.now)
         while true {
             try await Task.sleep(for: healthCheckInterval)
-            _ = await connection.checkHealth(within: healthCheckTimeout)
+            let remaining = idleTimeout - lastReceived.at.duration(to: .now)
+            _ = await connection.checkHealth(within: remaining > .zero ? remaining : healthCheckTimeout)
             // Any byte counts, because on a slow link the response may be queued behind other data.
             let bytes = connection.transport.receivedBytes
             if bytes != lastReceived.bytes { lastReceived = (bytes, .now) }
@@ -200,12 +206,12 @@ extension ClientBuild {
 }
 
 extension NodeConnection {
-    fileprivate enum Health { case answered, silent, closed }
+    enum Health { case answered, silent, closed }
 
     /// Runs one health check.
     ///
     /// Any response from the node counts, even an error.
-    fileprivate func checkHealth(within timeout: Duration) async -> Health {
+    func checkHealth(within timeout: Duration = ClientBuild.healthCheckTimeout) async -> Health {
         let options = Self.options(timeout: timeout)
         let start = ContinuousClock.now
         do {

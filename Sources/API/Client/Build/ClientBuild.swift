@@ -23,7 +23,7 @@ package struct ClientBuild: Sendable {
 
     /// The maximum wait in seconds for the last progress events after the build has ended.
     private static let progressTimeoutSeconds = 5.0
-    private static let buildIDKey = "buildkit-controlapi-buildid"
+    static let buildIDKey = "buildkit-controlapi-buildid"
     /// Keeps gateway and status calls away from an earlier attempt that the same node has not removed yet.
     private static let sessionKey = "peerbuild-session"
     private static let idLength = 25

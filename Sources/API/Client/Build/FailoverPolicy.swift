@@ -30,8 +30,11 @@ package struct FailoverPolicy: Sendable {
     private var lossesLeft: Int
     /// Nil before the first loss or refusal, so that a wrong address or certificate fails at once.
     private var deadline: Duration?
+    private var hasFailed = false
 
-    package init(_ addresses: [APIAddress]) {
+    /// With `startTimeout`, the addresses are known to be right, and are redialed for that long before the first response.
+    package init(_ addresses: [APIAddress], startTimeout: Duration? = nil) {
+        deadline = startTimeout
         for address in addresses where !candidates.contains(address) { candidates.append(address) }
         lossesLeft = max(Self.lossesMax, candidates.count - 1)
     }
@@ -51,7 +54,7 @@ package struct FailoverPolicy: Sendable {
         // A node that shuts down ends a long build with a refusal.
         let isLoss = failure == .lost || (failure == .refused && now - start > Self.redialTimeout)
         if isLoss { lossesLeft -= 1 }
-        if isLoss || (failure == .refused && deadline == nil) { deadline = now + Self.redialTimeout }
+        if isLoss || (failure == .refused && !hasFailed) { (deadline, hasFailed) = (now + Self.redialTimeout, true) }
         candidates =
             mayRedial(at: now) ? alternatives(to: address) : ClientBuild.failoverOrder(after: address, in: candidates)
         guard lossesLeft >= 0, !candidates.isEmpty else { return nil }

@@ -14,9 +14,13 @@ final class FailoverState: Sendable {
     /// The attempts that count as crashes if the coordinator is lost now, the newest last.
     private let crashes = Mutex<[String]>([])
 
-    /// The header values for the next coordinator.
-    var traits: [String] {
-        ["elapsed-seconds=\(start.duration(to: .now).components.seconds)"]
+    private let hasBegun = Atomic(false)
+
+    /// Returns the values of `ClientTraits.header` for a `Solve`; each later call counts as a failover.
+    func traitsOfNextAttempt(hasOtherNodes: Bool) -> [String] {
+        let traits = ["keeps-reference"] + (hasOtherNodes ? ["has-other-nodes"] : [])
+        guard hasBegun.exchange(true, ordering: .relaxed) else { return traits }
+        return traits + ["has-moved", "elapsed-seconds=\(start.duration(to: .now).components.seconds)"]
             + crashes.withLock { $0.suffix(Self.crashesMax).map { "crash=" + $0 } }
     }
 

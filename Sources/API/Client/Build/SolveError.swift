@@ -103,7 +103,7 @@ extension SolveError.Source {
 }
 
 extension Google_Rpc_Status {
-    private static let detailsKey = "grpc-status-details-bin"
+    static let detailsKey = "grpc-status-details-bin"
 
     /// Extracts the status of a failed call, with its details if the node sent them.
     init(_ error: RPCError) {

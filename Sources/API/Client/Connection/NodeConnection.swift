@@ -17,7 +17,7 @@ package struct NodeConnection: Sendable {
 
     package let address: APIAddress
     package let client: GRPCClient<Transport>
-    let transport: Transport
+    package let transport: Transport
 
     package var control: Moby_Buildkit_V1_Control.Client<Transport> { .init(wrapping: client) }
     package var bridge: Moby_Buildkit_V1_Frontend_LLBBridge.Client<Transport> { .init(wrapping: client) }

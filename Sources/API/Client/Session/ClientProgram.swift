@@ -89,7 +89,7 @@ package final class ClientProgram: Sendable {
     }
 
     /// Ends the input, waits for the program to exit, and returns its exit code.
-    func wait() throws(Failure) -> Int32 {
+    package func wait() throws(Failure) -> Int32 {
         try? input.fileHandleForWriting.close()
         let deadline = ContinuousClock.now + timeout
         while ContinuousClock.now < deadline {

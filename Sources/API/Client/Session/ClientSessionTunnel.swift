@@ -11,7 +11,7 @@ internal import Tasks
 /// Inside the tunnel, the node is the HTTP/2 client and this process is the server.
 struct ClientSessionTunnel: Sendable {
     /// The headers that announce a session.
-    private enum Header {
+    enum Header {
         static let id = "x-docker-expose-session-uuid"
         static let sharedKey = "x-docker-expose-session-sharedkey"
         static let method = "x-docker-expose-session-grpc-method"

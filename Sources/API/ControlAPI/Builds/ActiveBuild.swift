@@ -15,6 +15,8 @@ final class ActiveBuild: Sendable {
     let cacheScope: CacheScope
     /// The id of the client's session; empty when there is none.
     let session: String
+    /// Tells it from an earlier build with its reference; by default, the session.
+    let attempt: String
     /// The frontend inputs of `Control.Solve`.
     let inputs: [String: Pb_Definition]
     /// Whether an exporter waits for the result.
@@ -42,13 +44,14 @@ final class ActiveBuild: Sendable {
     private let ended = Promise<Void>()
 
     init(
-        reference: String, client: ClientIdentity, cacheScope: CacheScope, session: String,
+        reference: String, client: ClientIdentity, cacheScope: CacheScope, session: String, attempt: String? = nil,
         inputs: [String: Pb_Definition], hasExporters: Bool
     ) {
         self.client = client
         self.cacheScope = cacheScope
         self.reference = reference
         self.session = session
+        self.attempt = attempt ?? session
         self.inputs = inputs
         self.hasExporters = hasExporters
     }

@@ -43,12 +43,12 @@ package final class BuildRegistry: Sendable {
         guard builds.insert(build, named: build.reference, replacing: { $0.hasEnded }) else {
             throw RPCError(code: .alreadyExists, message: "build \(build.reference) is already running")
         }
-        _ = attempts.insert(build, named: Self.attempt(build.reference, build.session), replacing: { _ in true })
+        _ = attempts.insert(build, named: Self.attempt(build.reference, build.attempt), replacing: { _ in true })
     }
 
-    /// Returns the session that a call names, as `peerbuild build` does because it keeps its reference on reconnecting.
+    /// Returns the attempt or the session that a call names, as clients do that keep their reference on reconnecting.
     static func session(in metadata: Metadata) -> String? {
-        metadata[stringValues: "peerbuild-session"].first { !$0.isEmpty }
+        [ClientTraits.attemptHeader, "peerbuild-session"].flatMap { metadata[stringValues: $0] }.first { !$0.isEmpty }
     }
 
     private static func attempt(_ reference: String, _ session: String) -> String {
@@ -84,7 +84,7 @@ package final class BuildRegistry: Sendable {
         for await (build, end) in retirements {
             try? await Task.sleep(until: end)
             builds.remove(build, named: build.reference)
-            attempts.remove(build, named: Self.attempt(build.reference, build.session))
+            attempts.remove(build, named: Self.attempt(build.reference, build.attempt))
         }
     }
 

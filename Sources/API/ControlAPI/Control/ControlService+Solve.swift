@@ -37,6 +37,7 @@ extension ControlService {
         }
         var traits = ClientTraits(headerValues: Array(request.metadata[stringValues: ClientTraits.header]))
         traits.isRemote = context.isRemote
+        traits.attempt = request.metadata[stringValues: ClientTraits.attemptHeader].first { !$0.isEmpty }
         let client = traits
         let isDryRun = request.metadata[stringValues: DryRunReport.header].contains { _ in true }
         let listing = BuildListing(isListed: !isDryRun && !Self.mayBeProbe(request.message))
@@ -59,7 +60,7 @@ extension ControlService {
         let (caller, viewer) = (try context.client, try context.viewer)
         let build = ActiveBuild(
             reference: request.ref, client: caller, cacheScope: caller.scope(of: request), session: request.session,
-            inputs: request.frontendInputs,
+            attempt: client.attempt, inputs: request.frontendInputs,
             hasExporters: !Self.exporters(request).isEmpty || request.enableSessionExporter)
         do { try builds.register(build) } catch {
             _ = try? await builds.build(request.ref, within: .zero) { viewer.mayAccess($0.cacheScope) }

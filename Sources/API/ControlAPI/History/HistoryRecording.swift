@@ -32,7 +32,8 @@ final class HistoryRecording: Sendable {
     private let build: any BuildHandle
     private let history: any BuildHistory
     private let logger: Logger
-    private let isDetached: Bool
+    /// Whether the client reads the record afterwards, at any node; buildx does for `--metadata-file`.
+    private let needsReplica: Bool
     private let scope: CacheScope
     private let started: Moby_Buildkit_V1_BuildHistoryRecord
     /// The start of the build, in nanoseconds since 1970.
@@ -59,7 +60,7 @@ final class HistoryRecording: Sendable {
         self.build = build
         self.history = history
         self.logger = logger
-        isDetached = request.client.isDetached
+        needsReplica = request.client.isDetached || request.client.group != nil && !request.exporters.isEmpty
         scope = request.identity.scope
         let owner = [
             HistoryRecord.scopeKey: request.identity.scope.path, HistoryRecord.identityKey: request.identity.client,
@@ -115,7 +116,7 @@ final class HistoryRecording: Sendable {
             // If the record is still too large, the initial one is stored.
             entry.document = (try? HistoryRecord.document(draft.record)) ?? (try? HistoryRecord.document(started)) ?? []
             // A client that has its response does not fail over, so `attach` depends on the record alone.
-            if !isInterrupted, isDetached || completed - created >= Self.longBuild {
+            if !isInterrupted, needsReplica || completed - created >= Self.longBuild {
                 try await history.finishReplicated(entry)
             } else {
                 try await history.finish(entry)

@@ -6,6 +6,7 @@ internal import LLB
 internal import OCI
 internal import Protos
 internal import SwiftProtobuf
+internal import Synchronization
 internal import Tasks
 
 /// Secrets, credentials, SSH agents, exporters and uploads.
@@ -33,6 +34,22 @@ extension TunneledSession {
             }
             return Array(answer.data)
         }
+    }
+
+    func pin(_ name: String, to value: String) async throws -> String {
+        let method = MethodDescriptor(fullyQualifiedService: ClientTraits.pinService, method: "Pin")
+        guard serves("/" + method.fullyQualifiedMethod) else { return value }
+        // A URL may contain credentials.
+        let key = Digest.of(name.utf8)
+        if let known = pins.withLock({ $0[key] }) { return known }
+        let pinned: Google_Protobuf_StringValue = try await translatingErrors {
+            try await answer(method, Google_Protobuf_StringValue("\(key.hex) \(value)"), for: "a pinned source")
+        }
+        guard pinned.value.utf8.count == value.utf8.count else {
+            throw SessionError("the client has sent an invalid pin")
+        }
+        pins.withLock { $0[key] = pinned.value }
+        return pinned.value
     }
 
     func credentials(forHost host: String) async throws -> RegistryCredentials? {

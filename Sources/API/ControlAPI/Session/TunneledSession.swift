@@ -4,8 +4,10 @@ internal import GRPCCore
 internal import GRPCProtobuf
 internal import GRPCTransport
 internal import Interfaces
+internal import OCI
 internal import Protos
 internal import SwiftProtobuf
+internal import Synchronization
 internal import Tasks
 
 /// A client's session, whose services are called through the tunnel that it opened with `Control.Session`.
@@ -30,6 +32,8 @@ final class TunneledSession: ClientSession {
     private let tunnel: HTTP2Tunnel
     let transport: HTTP2ClientTransport
     let client: GRPCClient<HTTP2ClientTransport>
+    /// The responses to `pin`, by the hash of the name.
+    let pins = Mutex<[Digest: String]>([:])
     private let closed = Promise<SessionError>()
     private let health: SessionHealth
     /// Work that outlives the call that started it, such as a forwarded agent connection.

@@ -28,7 +28,7 @@ struct IncomingCall: Sendable {
             }
             var context = ServerContext(
                 descriptor: method, remotePeer: peer, localPeer: "peerbuild", cancellation: handle)
-            context.transportSpecific = CallerConnection(connection: connection)
+            context.transportSpecific = CallerConnection(connection: connection, state: state)
             let stream = RPCStream(
                 descriptor: method,
                 inbound: Inbound(wrapping: ReceivedParts(connection: connection, state: state) { $0.request }),
@@ -84,6 +84,7 @@ final class CancellationHandles: Sendable {
 /// Handlers find it in `ServerContext.transportSpecific`.
 package struct CallerConnection: ServerContext.TransportSpecific {
     let connection: HTTP2Connection
+    let state: CallState
     /// The authorized client; nil until an interceptor has set it.
     package var identity: ClientIdentity?
     /// The builds that the authorized client may see.
@@ -112,6 +113,9 @@ package struct CallerConnection: ServerContext.TransportSpecific {
 
     /// Whether the connection still accepts calls.
     package var isOpen: Bool { connection.locked { connection.closing == nil } }
+
+    /// Returns when the connection has ended, or the task is cancelled.
+    package func waitUntilClosed() async { await connection.waitUntilClosed() }
 
     /// Tells the client to use a new connection for further calls.
     ///

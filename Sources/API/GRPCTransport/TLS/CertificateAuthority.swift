@@ -122,6 +122,12 @@ package struct CertificateAuthority {
         return (fields[.commonName]?.first, fields[.dns, default: []] + certificate.addresses)
     }
 
+    /// Returns the Unix second at which the certificate in a PEM file expires; 0 if there is none.
+    package static func expiry(in path: String) -> Int {
+        defer { ERR_clear_error() }
+        return Certificate.read(path)?.expiry ?? 0
+    }
+
     /// Returns the CA's own certificate and key.
     package func export() throws(TLSError) -> Issued { try Self.export(certificate, key) }
 

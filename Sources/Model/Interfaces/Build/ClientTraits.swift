@@ -1,9 +1,15 @@
-/// The failover state that `peerbuild build` sends with `Solve`.
+/// The failover state that `peerbuild build` and `peerbuild connect` send with `Solve`.
 ///
 /// Other clients send none.
 package struct ClientTraits: Sendable, Hashable {
     /// The request header, which has one value per trait.
     package static let header = "peerbuild-client"
+    /// The header that tells the calls of an attempt from those of an earlier one with the same reference and session.
+    package static let attemptHeader = "peerbuild-attempt"
+    /// The service of a session whose method `Pin` implements `StepSession.pin`.
+    ///
+    /// The request is a `StringValue` with the hash of a name, a space and the value; the response has the pinned value.
+    package static let pinService = "peerbuild.v1.SourcePins"
 
     /// Whether the client keeps the build's reference when it fails over.
     package var keepsReference = false
@@ -15,6 +21,10 @@ package struct ClientTraits: Sendable, Hashable {
     package var isDetached = false
     /// Whether the client is on another machine; the node sets this, not the header.
     package var isRemote = false
+    /// Names builds that run at the same time, as the targets of a bake do, and so may share the run of a `--no-cache` step.
+    package var group: String?
+    /// The value of `attemptHeader`.
+    package var attempt: String?
     /// The time that the build has run at earlier coordinators.
     package var elapsed = Duration.zero
     /// Attempts of the build's steps whose nodes crashed, as earlier coordinators reported them.
@@ -30,6 +40,7 @@ package struct ClientTraits: Sendable, Hashable {
             headerValues.filter { $0.hasPrefix(prefix) }.map { $0.dropFirst(prefix.count) }
         }
         elapsed = .seconds(values("elapsed-seconds=").first.flatMap { UInt32($0) } ?? 0)
+        group = values("group=").first.map(String.init)
         crashes = values("crash=").compactMap { StepAttempt(text: $0) }
     }
 }

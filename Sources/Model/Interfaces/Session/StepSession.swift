@@ -19,6 +19,11 @@ package protocol StepSession: AnyObject, Sendable {
     func judgeProxyRequest(_ url: String) async throws -> ProxyDecision?
     /// Reports what the step fetched through that proxy; if the report is lost, the provenance says so.
     func record(_ capture: ProxyCapture) async
+    /// Reports the digest or commit that a tag or a Git ref has, and returns the one that the build must use.
+    ///
+    /// A client that fails over returns the one that its first coordinator has reported. It gains nothing by that, because
+    /// it could have named any digest or commit itself.
+    func pin(_ name: String, to value: String) async throws -> String
 }
 
 extension StepSession {
@@ -26,6 +31,7 @@ extension StepSession {
     package func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? { nil }
     package func judgeProxyRequest(_ url: String) async throws -> ProxyDecision? { nil }
     package func record(_ capture: ProxyCapture) async {}
+    package func pin(_ name: String, to value: String) async throws -> String { value }
 }
 
 /// Credentials for a registry.

@@ -153,8 +153,9 @@ extension SolverShell {
         work.step.link = client.link
         guard case .exec = work.vertex.operation.op else { return nil }
         work.checkpoints = client.checkpoints
+        let build = client.traits.group.map { BuildID("group " + $0) } ?? work.step.build.id
         guard client.traits.keepsReference, client.traits.hasFailedOver || !dialer.livePeers.isEmpty,
-            let key = CacheKeyDerivation.key(of: work.assignment.vertex, inBuild: work.step.build.id, solver)
+            let key = CacheKeyDerivation.key(of: work.assignment.vertex, inBuild: build, solver)
         else { return nil }
         work.step.keyInBuild = key
         guard client.traits.hasFailedOver else { return nil }

@@ -70,11 +70,15 @@ package final class RegistryImageSource: Sendable {
     func openSaved(
         _ reference: Reference, _ credentials: any CredentialSource, isAuthorized: Bool = false
     ) async throws -> SavedImageBlobs? {
-        try await saved.open(reference, credentials) { [self] base in
+        let image = try await saved.open(reference, credentials) { [self] base in
             if isAuthorized { return true }
             guard !hasMirrors(base) else { return false }
             return (try? await root(.pull, access(base, credentials) { _ in })) != nil
         }
+        guard let image, let pinned = try await credentials.pinned(reference, at: image.root.digest) else {
+            return image
+        }
+        return try await openSaved(pinned, credentials, isAuthorized: isAuthorized)
     }
 
     /// Whether the registry itself has resolved the reference for this session, which proves access to its repository.
@@ -308,6 +312,15 @@ package final class RegistryImageSource: Sendable {
 
     /// Resolves a reference to its root descriptor, with a warning if a stale resolution was used.
     func root(_ mode: ImageResolveMode, _ access: Access) async throws -> (Descriptor, warning: String?) {
+        let found = try await currentRoot(mode, access)
+        guard let pinned = try await access.credentials.pinned(access.reference, at: found.0.digest) else {
+            return found
+        }
+        return try await currentRoot(mode, self.access(pinned, access.credentials, access.source.progress))
+    }
+
+    private func currentRoot(_ mode: ImageResolveMode, _ access: Access) async throws -> (Descriptor, warning: String?)
+    {
         let (reference, session) = (access.reference, access.credentials.session)
         if let known = await resolutions.answer(to: session, reference) { return (known, nil) }
         if mode != .pull, let known = await resolutions.fallback(for: session, reference) { return known }

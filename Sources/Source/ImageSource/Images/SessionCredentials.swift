@@ -1,5 +1,6 @@
 package import ClusterModel
 package import Interfaces
+internal import OCI
 internal import Registry
 
 /// The registry credentials of a build's client; anonymous if the build has no session.
@@ -27,5 +28,15 @@ package struct SessionCredentials: CredentialSource {
 
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
         try await services?.registryToken(for: request)
+    }
+}
+
+extension CredentialSource {
+    /// Returns the reference with the digest to which the client has pinned its tag; nil if that is the current `digest`.
+    func pinned(_ reference: Reference, at digest: Digest) async throws -> Reference? {
+        guard reference.digest == nil, let session = session as? any StepSession else { return nil }
+        var pinned = reference
+        pinned.digest = Digest(try await session.pin("image \(reference)", to: digest.description))
+        return pinned.digest == digest || pinned.digest == nil ? nil : pinned
     }
 }

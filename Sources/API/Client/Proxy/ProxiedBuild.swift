@@ -1,0 +1,193 @@
+internal import Foundation
+internal import GRPCCore
+internal import GRPCTransport
+internal import Interfaces
+internal import Protos
+internal import SwiftProtobuf
+internal import Tasks
+
+/// The calls of one build, which the proxy repeats at each coordinator.
+actor ProxiedBuild {
+    private typealias Bridge = Moby_Buildkit_V1_Frontend_LLBBridge.Method
+
+    let reference: String
+    private let client: ProxiedClient
+    private let failover = FailoverState()
+    private var log = GatewayLog()
+    /// Nil before `Solve`.
+    private var sessionID: String?
+    /// The ID of the attempt in which `Solve` was first sent.
+    private var firstAttempt: String?
+    /// The ID of the attempt whose node knows the results of the log.
+    private var loggedAttempt: String?
+    /// By the ID of the attempt; fulfilled when the log has been replayed there.
+    private var replays: [String: Promise<Void>] = [:]
+    /// Fulfilled when `Solve` has its response.
+    private let solved = Promise<Void>()
+
+    init(_ reference: String, of client: ProxiedClient) { (self.reference, self.client) = (reference, client) }
+
+    var isRunning: Bool { sessionID != nil && solved.outcome == nil }
+
+    /// Why the build cannot be repeated, with the remedy.
+    var obstacle: String? { log.obstacle ?? sessionID.flatMap(client.session)?.obstacle }
+
+    private func checkIsRepeatable(after loss: String) throws {
+        // The client has already reported why the build has failed.
+        if let status = log.returnedError { throw RPCError(status) }
+        guard let obstacle else { return }
+        throw RPCError(proxy: "\(loss), and the build cannot continue on another node, because \(obstacle)")
+    }
+
+    private func metadata(_ metadata: Metadata, in attempt: ProxyAttempt) -> Metadata {
+        var metadata = metadata
+        if firstAttempt ?? attempt.id != attempt.id {
+            metadata.addString(attempt.id, forKey: ClientTraits.attemptHeader)
+        }
+        return metadata
+    }
+
+    // MARK: Solve
+
+    func solve(_ call: RelayedCall, _ request: [UInt8], session: String) async throws -> Metadata {
+        // The node decides about a reference that is used twice.
+        guard sessionID == nil else { return try await client.forward(call, request) }
+        sessionID = session
+        defer {
+            solved.fulfil(())
+            for replay in replays.values { replay.fulfil(()) }
+        }
+        let response = try await client.repeating { attempt in
+            firstAttempt = firstAttempt ?? attempt.id
+            var headers = metadata(call.metadata, in: attempt)
+            for trait in failover.traitsOfNextAttempt(hasOtherNodes: attempt.hasOtherNodes) {
+                headers.addString(trait, forKey: ClientTraits.header)
+            }
+            async let _: Void = replayLog(in: attempt)
+            return try await attempt.unary(call.method, headers, request, starts: true)
+        } onLoss: {
+            try checkIsRepeatable(after: $0)
+        }
+        try await call.send([response])
+        return [:]
+    }
+
+    // MARK: Gateway calls
+
+    func gateway(_ call: RelayedCall, _ request: [UInt8]) async throws -> Metadata {
+        let response = try await client.repeating { attempt in
+            try await waitForReplay(in: attempt)
+            let translated = try log.translated(request, of: call.method.method)
+            let response = try await attempt.unary(call.method, metadata(call.metadata, in: attempt), translated)
+            // The next attempt may have read the log already.
+            guard attempt.end.outcome == nil else { throw ProxyAttempt.Lost() }
+            if log.isEmpty { loggedAttempt = attempt.id }
+            return try log.record(call.method.method, request, response)
+        } onLoss: {
+            try checkIsRepeatable(after: $0)
+        }
+        try await call.send([response])
+        return [:]
+    }
+
+    func exec(_ call: RelayedCall) async throws -> Metadata {
+        try await client.repeating { attempt in
+            var call = call
+            call.metadata = metadata(call.metadata, in: attempt)
+            return try await attempt.run { [call] in try await call.relay(to: attempt.connection.transport) }
+        } onLoss: {
+            try checkIsRepeatable(after: $0)
+            throw RPCError(proxy: $0)
+        }
+    }
+
+    private func replay(in attempt: ProxyAttempt) -> Promise<Void> {
+        let replay = replays[attempt.id] ?? Promise()
+        replays[attempt.id] = replay
+        return replay
+    }
+
+    private func waitForReplay(in attempt: ProxyAttempt) async throws {
+        guard isRunning, !log.isEmpty, loggedAttempt != attempt.id else { return }
+        let replay = replay(in: attempt)
+        try await firstToEnd {
+            try await replay.value
+        } or: {
+            _ = try await attempt.end.value
+            throw ProxyAttempt.Lost()
+        }
+    }
+
+    /// Repeats the logged calls; if a response differs, the build fails at the node, so that its record has the reason.
+    private func replayLog(in attempt: ProxyAttempt) async {
+        guard !log.isEmpty, loggedAttempt != attempt.id else { return }
+        let headers = metadata([ClientBuild.buildIDKey: .string(reference)], in: attempt)
+        log.beginReplay()
+        do {
+            for call in log.calls {
+                let method = MethodDescriptor(service: Bridge.Solve.descriptor.service, method: call.method)
+                try await log.verify(
+                    attempt.unary(method, headers, log.translated(call.request, of: call.method)), of: call)
+            }
+            loggedAttempt = attempt.id
+            replay(in: attempt).fulfil(())
+        } catch {
+            guard !(error is ProxyAttempt.Lost), !Task.isCancelled else { return }
+            let cause = (error as? RPCError).map(Google_Rpc_Status.init)?.message ?? "\(error)"
+            let failure = RPCError(
+                proxy: "the build has lost its node, and cannot continue with the same inputs: \(cause); run it again")
+            replay(in: attempt).fail(failure)
+            let returned = Moby_Buildkit_V1_Frontend_ReturnRequest.with { $0.error = Google_Rpc_Status(failure) }
+            _ = try? await attempt.unary(Bridge.Return.descriptor, headers, returned.serializedBytes())
+        }
+    }
+
+    // MARK: Status
+
+    nonisolated func status(_ call: RelayedCall, _ request: [UInt8]) async throws -> Metadata {
+        var progress = ContinuedProgress()
+        func send(_ update: ProgressUpdate?) async throws {
+            if let update, update != ProgressUpdate() { try await call.send([update.serializedBytes()]) }
+        }
+        do {
+            try await client.repeating { attempt in
+                let headers = await metadata(call.metadata, in: attempt)
+                _ = try await attempt.call(call.method, headers, request, head: call.respond) { messages in
+                    for message in messages {
+                        let update = try ProgressUpdate(serializedBytes: message)
+                        failover.record(update)
+                        let isLeaving = attempt.migration.hasBegun
+                        try await send(progress.continued(update.displayed, isLeaving: isLeaving, at: .now))
+                    }
+                }
+                // The stream also ends when the node hands the build over.
+                guard await isRunning else { return }
+                try await firstToEnd { [solved] in
+                    try await solved.value
+                } or: {
+                    _ = try await attempt.end.value
+                    throw ProxyAttempt.Lost()
+                }
+            } onLoss: { loss in
+                guard solved.outcome == nil else { throw CancellationError() }
+                try await send(progress.lost(loss, at: .now))
+                try await checkIsRepeatable(after: loss)
+            }
+        } catch {
+            // `Solve` has the build's outcome, which the client would replace with this error.
+            guard await sessionID != nil else { throw error }
+        }
+        try await send(progress.ended(at: .now))
+        return [:]
+    }
+}
+
+extension RPCError {
+    /// Creates the error that carries a status with its details.
+    fileprivate init(_ status: Google_Rpc_Status) {
+        self.init(
+            code: Status.Code(rawValue: Int(status.code)).flatMap { RPCError.Code($0) } ?? .unknown,
+            message: status.message,
+            metadata: [Google_Rpc_Status.detailsKey: .binary((try? status.serializedBytes()) ?? [])])
+    }
+}

@@ -1,0 +1,143 @@
+internal import Client
+internal import ControlAPI
+internal import Foundation
+internal import Interfaces
+internal import Rootless
+internal import Tasks
+
+/// The private socket of a background proxy, and the buildx builder that names it.
+///
+/// A proxy runs for as long as the path leads to its own socket, so no process ID is stored.
+struct ProxyBuilder: Sendable {
+    private static let buildxTimeout = Duration.seconds(60)
+    /// The ways to start buildx, in the order in which they are tried.
+    private static let programs = [["docker", "buildx"], ["docker-buildx"], ["buildx"]]
+
+    let name: String
+    /// Only this user can enter it.
+    let directory: String
+
+    private var path: String { "\(directory)/\(name).sock" }
+    private var logPath: String { "\(directory)/\(name).log" }
+    private var address: String { "unix://" + path }
+
+    init(name: String) throws {
+        guard let socket = UserDirectories(environment: ProcessInfo.processInfo.environment)?.socket else {
+            throw CommandError(
+                "the proxy needs a directory for its socket; set $HOME or $XDG_RUNTIME_DIR, or use --listen")
+        }
+        (self.name, directory) = (name, URL(filePath: socket).deletingLastPathComponent().path + "/connect")
+        try? FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
+        guard chmod(directory, 0o700) == 0 else {
+            throw CommandError(
+                "cannot use \(directory): \(String(cString: strerror(errno))); set $XDG_RUNTIME_DIR, or use --listen")
+        }
+    }
+
+    /// Identifies the socket at the path; nil if there is none.
+    var inode: ino_t? {
+        var status = stat()
+        return lstat(path, &status) == 0 ? status.st_ino : nil
+    }
+
+    /// Takes the path over from any earlier proxy, and returns the descriptor and the `inode` of the new socket.
+    func listen() throws -> (descriptor: Int32, inode: ino_t?) {
+        unlink(path)
+        do { return (try ListeningSocket.open(.unix(path: path)).descriptor, inode) } catch {
+            throw CommandError("\(error); set $XDG_RUNTIME_DIR to another directory")
+        }
+    }
+
+    /// Creates or updates the builder, and selects it; returns false if buildx is not installed.
+    func select() async throws -> Bool {
+        try await buildx(["create", "--use", "--name", name, "--node", name, "--driver", "remote", address])
+    }
+
+    /// Removes the builder and the socket, if they exist.
+    func remove() async throws {
+        _ = try? await buildx(["rm", name])
+        for file in [path, logPath] { unlink(file) }
+    }
+
+    private func buildx(_ arguments: [String]) async throws -> Bool {
+        try await BlockingThread.run {
+            func run(_ command: [String]) throws -> (status: Int32, output: String) {
+                let pipe = Pipe()
+                let status = try ClientProgram(command, timeout: Self.buildxTimeout, log: pipe.fileHandleForWriting)
+                    .wait()
+                try? pipe.fileHandleForWriting.close()
+                return (
+                    status, status == 0 ? "" : String(decoding: pipe.fileHandleForReading.availableData, as: UTF8.self)
+                )
+            }
+            guard let program = try Self.programs.first(where: { try run($0 + ["version"]).status == 0 }) else {
+                return false
+            }
+            let (status, output) = try run(program + arguments)
+            guard status != 0 else { return true }
+            throw CommandError(
+                "`\((program + arguments).joined(separator: " "))` failed: "
+                    + "\(output.trimmingCharacters(in: .whitespacesAndNewlines)); choose another --name")
+        }
+    }
+
+    /// Prints the variables that select the proxy, and passes them to the later steps of a job on GitHub Actions.
+    func export(isSelected: Bool) throws {
+        let variables = [("BUILDKIT_HOST", address)] + (isSelected ? [("BUILDX_BUILDER", name)] : [])
+        for (name, value) in variables { Terminal.printResult("export \(name)=\(CertCommand.quoted(value))") }
+        if let file = ProcessInfo.processInfo.environment["GITHUB_ENV"].flatMap(FileHandle.init(forWritingAtPath:)) {
+            try file.seekToEnd()
+            try file.write(contentsOf: Data(variables.map { "\($0)=\($1)\n" }.joined().utf8))
+        }
+        Terminal.printError(
+            isSelected
+                ? "Connected. buildx now uses the builder \(name)."
+                : "Connected. Found no buildx; other clients need the variable above.")
+    }
+
+    /// Sends standard error to a file beside the socket, which starts empty.
+    func redirectErrorsToLog() {
+        let log = open(logPath, O_WRONLY | O_CREAT | O_TRUNC | O_APPEND | O_CLOEXEC, 0o600)
+        guard log >= 0 else { return }
+        dup2(log, STDERR_FILENO)
+        close(log)
+    }
+}
+
+/// The process that runs a CI job: the nearest ancestor that was not started with `$CI`, and so has set it.
+///
+/// The steps of a job are its children, or commands of that shell.
+struct CIJob: Sendable {
+    let process: pid_t
+    /// Tells the process from a later one with its ID.
+    private let startTime: Substring
+
+    /// Fails outside CI.
+    init?() {
+        guard !["", "0", "false"].contains(ProcessInfo.processInfo.environment["CI"] ?? "") else { return nil }
+        var process = getppid()
+        // The environment of another user's process cannot be read.
+        while Self.read("environ", of: process).split(separator: "\0").contains(where: { $0.hasPrefix("CI=") }),
+            let parent = Self.status(of: process)?.parent, parent > 0
+        {
+            process = parent
+        }
+        guard let status = Self.status(of: process) else { return nil }
+        (self.process, startTime) = (process, status.startTime)
+    }
+
+    var hasEnded: Bool { Self.status(of: process)?.startTime != startTime }
+
+    private static func read(_ name: String, of process: pid_t) -> String {
+        String(
+            decoding: (try? FileHandle(forReadingAtPath: "/proc/\(process)/\(name)")?.readToEnd()) ?? Data(),
+            as: UTF8.self)
+    }
+
+    /// Reads proc_pid_stat(5); nil if the process has exited.
+    private static func status(of process: pid_t) -> (parent: pid_t, startTime: Substring)? {
+        let fields = read("stat", of: process).split(separator: ")").last?.split(separator: " ") ?? []
+        guard fields.count > 19, fields[0] != "Z", let parent = pid_t(fields[1]) else { return nil }
+        return (parent, fields[19])
+    }
+}
