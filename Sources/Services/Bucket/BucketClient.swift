@@ -139,6 +139,13 @@ package final class BucketClient: CacheBucket {
         }
     }
 
+    package func complete(_ items: [BucketItem]) async -> [BucketItem] {
+        let (index, contents) = (index.current, items.flatMap(\.contents))
+        // An item is written after its contents and collected with them, so only damage is worth a request for each.
+        let isIntact = index.lostPacks.isEmpty && index.damagedTables.isEmpty && state.withLock(\.lostPacks.isEmpty)
+        return isIntact && contents.allSatisfy(mayContain) ? items : await items.filter(lookUp(contents).isComplete)
+    }
+
     package func mayContain(_ key: BucketItem.Key) -> Bool {
         let (index, damaged) = (index.current, state.withLock(\.lostPacks))
         func mayContain(_ key: BucketItem.Key) -> Bool {

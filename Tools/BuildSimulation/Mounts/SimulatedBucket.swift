@@ -33,6 +33,10 @@ final class SimulatedBucket: CacheBucket, @unchecked Sendable {
         return BucketView(items + contents)
     }
 
+    func complete(_ items: [BucketItem]) -> [BucketItem] {
+        items.filter(lookUp(items.flatMap(\.contents)).isComplete)
+    }
+
     func mayContain(_ key: BucketItem.Key) -> Bool { key.kind == .layer || index[key] != nil }
     func use(_ item: BucketItem) {}
     func catchUp() {}

@@ -19,6 +19,8 @@ package protocol CacheBucket: AnyObject, Sendable {
     ///
     /// It reads parts of the index's tables only while the bucket is usable; a failure makes it unusable.
     func lookUp(_ keys: [BucketItem.Key]) async -> BucketView
+    /// Returns those items whose layers and blobs the bucket has; it errs like `mayContain`, and a download then fails.
+    func complete(_ items: [BucketItem]) async -> [BucketItem]
     /// Whether the bucket has a complete item of a key, without a request; a large index errs towards true in 2 % of cases.
     func mayContain(_ key: BucketItem.Key) -> Bool
     /// Records the use of an item with the next upload, or adds an export, which gets the readers of its layer.
@@ -38,13 +40,6 @@ package protocol CacheBucket: AnyObject, Sendable {
     ) async throws
     /// Passes the bytes of a blob to `sink` in order; the caller verifies them.
     func read(blob: Digest, to sink: ([UInt8]) throws -> Void) async throws
-}
-
-extension CacheBucket {
-    /// Returns those items whose layers and blobs the bucket has; each of those may cost a request.
-    package func complete(_ items: [BucketItem]) async -> [BucketItem] {
-        await items.filter(lookUp(items.flatMap(\.contents)).isComplete)
-    }
 }
 
 /// A service that keeps one kind of item in the bucket.
