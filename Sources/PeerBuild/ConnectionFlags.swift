@@ -26,10 +26,6 @@ struct ConnectionFlags: ParsableArguments {
     /// Returns the addresses from `--addr`, `PEERBUILD_HOST` or `BUILDKIT_HOST`, or else the user's and the system's
     /// sockets.
     func choice(environment: [String: String]) throws(APIAddressError) -> Choice {
-        try Self.choice(address, environment: environment)
-    }
-
-    static func choice(_ address: String?, environment: [String: String]) throws(APIAddressError) -> Choice {
         for text in [address, environment["PEERBUILD_HOST"], environment["BUILDKIT_HOST"]] {
             guard let text, !text.isEmpty else { continue }
             return Choice(addresses: try APIAddress.list(text), isExplicit: true)

@@ -49,7 +49,7 @@ extension EndToEnd {
                 case "frozen": a.send(SIGSTOP)
                 default: _ = try await b.command(["drain", "a"])
                 }
-                try await eventually("the build moves", within: 25, state: { build.errors }) {
+                try await eventually("the build moves", within: 18, state: { build.errors }) {
                     build.errors.contains("failover]")
                 }
                 let result = try await sandbox.release(build)
@@ -173,7 +173,7 @@ extension EndToEnd {
                 let result = try await build.end(within: 30)
                 let expected =
                     switch cause {
-                    case "no node": "no node can continue"
+                    case "no node": "no node accepts the build"
                     case "standard input": "its context came from standard input"
                     default: "the Dockerfile, or another file that its frontend reads, has changed"
                     }
@@ -230,6 +230,7 @@ extension EndToEnd {
 
                 let job = """
                     CI=true sh -c '\(try TestNode.binary()) connect \(address); true' >variables
+                    CI=true sh -c '\(try TestNode.binary()) connect \(address); true' >other; ! cmp -s variables other || exit 1
                     . ./variables; docker buildx inspect $BUILDX_BUILDER; \(try TestNode.binary()) status
                     """
                 let result = try await sandbox.workspace.run(

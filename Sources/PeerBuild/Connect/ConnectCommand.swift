@@ -24,11 +24,11 @@ struct ConnectCommand: AsyncParsableCommand {
 
     @Argument(
         help: ArgumentHelp(
-            "Nodes or a load balancer, such as tcp://builds.example.com:1234 (default: as for `peerbuild build --addr`)",
+            "Nodes or a load balancer, such as tcp://builds.example.com:1234 (default: --addr)",
             valueName: "address"))
     var addresses: [String] = []
 
-    @OptionGroup var tls: TLSFlags
+    @OptionGroup var connection: ConnectionFlags
 
     @Option(
         help: ArgumentHelp(
@@ -37,7 +37,8 @@ struct ConnectCommand: AsyncParsableCommand {
 
     @OptionGroup var token: TokenFlags
 
-    @Option(help: "Name of the builder (default: peerbuild-connect; with $CI set, one for each job)")
+    @Option(
+        help: "Name of the builder (default: peerbuild-connect; with $CI set, a new one, or that of $BUILDX_BUILDER)")
     var name: String?
 
     @Option(
@@ -47,6 +48,8 @@ struct ConnectCommand: AsyncParsableCommand {
 
     @Flag(help: "Remove the builder, and end the proxy after its builds")
     var stop = false
+
+    private var tls: TLSFlags { connection.tlsFlags }
 
     func validate() throws {
         guard name?.allSatisfy({ $0.isASCII && ($0.isLetter || $0.isNumber || "-_".contains($0)) }) != false, name != ""
@@ -59,8 +62,8 @@ struct ConnectCommand: AsyncParsableCommand {
     func run() async throws {
         if let listen { return try await runInForeground(at: try APIAddress(listen)) }
         let job = CIJob()
-        let builder = try ProxyBuilder(name: name ?? "peerbuild-connect" + (job.map { "-\($0.process)" } ?? ""))
-        guard !stop else { return try await builder.remove() }
+        let builder = try ProxyBuilder(name: name ?? ProxyBuilder.defaultName(isInCI: job != nil))
+        guard !stop else { return try await builder.stop() }
         guard BackgroundClient.isThisProcess else {
             return try builder.export(isSelected: try BackgroundClient.start() == "selected")
         }
@@ -92,7 +95,9 @@ struct ConnectCommand: AsyncParsableCommand {
         }
         try await withProxy(in: FileManager.default.temporaryDirectory.path) { proxy in
             let socket: ListeningSocket
-            do { socket = try ListeningSocket.open(address) } catch { throw CommandError("\(error)") }
+            do { socket = try ListeningSocket.open(address) } catch {
+                throw CommandError("\(error)".replacing("--addr", with: "--listen"))
+            }
             Terminal.printError("peerbuild: listening on \(socket.address)")
             try await proxy.serve(on: socket.descriptor)
         }
@@ -104,9 +109,10 @@ struct ConnectCommand: AsyncParsableCommand {
     private func withProxy(
         in parent: String, _ body: @escaping @Sendable (FailoverProxy) async throws -> Void
     ) async throws {
-        let nodes = try ConnectionFlags.choice(
-            addresses.joined(separator: ","), environment: ProcessInfo.processInfo.environment
-        ).addresses
+        let nodes =
+            try addresses.isEmpty
+            ? connection.choice(environment: ProcessInfo.processInfo.environment).addresses
+            : addresses.flatMap(APIAddress.list)
         let credentials = try ProxyCredentials(tls, login: login.map { ($0, token) }, below: parent)
         defer { credentials.remove() }
         let stopped = Promise<Void>()
@@ -117,7 +123,9 @@ struct ConnectCommand: AsyncParsableCommand {
         } or: {
             let renewal = try await credentials.logIn()
             try await Self.check(nodes, credentials.tls)
-            let proxy = FailoverProxy(to: nodes, tls: credentials.tls) { Terminal.printError("peerbuild: \($0)") }
+            let proxy = FailoverProxy(to: nodes, tls: credentials.tls) {
+                Terminal.printError("\(Date.now.ISO8601Format()) \($0)")
+            }
             try await firstToEnd({ try await body(proxy) }, or: { try await credentials.renew(after: renewal) })
         }
     }

@@ -9,6 +9,7 @@ internal import Tasks
 ///
 /// A proxy runs for as long as the path leads to its own socket, so no process ID is stored.
 struct ProxyBuilder: Sendable {
+    private static let standardName = "peerbuild-connect"
     private static let buildxTimeout = Duration.seconds(60)
     /// The ways to start buildx, in the order in which they are tried.
     private static let programs = [["docker", "buildx"], ["docker-buildx"], ["buildx"]]
@@ -34,6 +35,18 @@ struct ProxyBuilder: Sendable {
         }
     }
 
+    /// Returns the name of a builder that the user has not named.
+    ///
+    /// Concurrent jobs of one user may have the same parent, and other identities. So in CI, a command has a builder of its
+    /// own, unless the job has the variable of an earlier one.
+    static func defaultName(isInCI: Bool) -> String {
+        guard isInCI else { return standardName }
+        let earlier = ProcessInfo.processInfo.environment["BUILDX_BUILDER"] ?? ""
+        if earlier.wholeMatch(of: /peerbuild-connect-[0-9]+-[0-9]+/) != nil { return earlier }
+        let command = BackgroundClient.isThisProcess ? getppid() : getpid()
+        return "\(standardName)-\(command)-\(CIJob.status(of: command)?.startTime ?? "0")"
+    }
+
     /// Identifies the socket at the path; nil if there is none.
     var inode: ino_t? {
         var status = stat()
@@ -51,6 +64,17 @@ struct ProxyBuilder: Sendable {
     /// Creates or updates the builder, and selects it; returns false if buildx is not installed.
     func select() async throws -> Bool {
         try await buildx(["create", "--use", "--name", name, "--node", name, "--driver", "remote", address])
+    }
+
+    /// Removes the builder for `--stop`, unless another command has made it.
+    func stop() async throws {
+        // A reboot removes the socket.
+        guard inode != nil || name == Self.standardName else {
+            return Terminal.printError("Found no proxy named \(name); give its name in --name or $BUILDX_BUILDER.")
+        }
+        try await remove()
+        Terminal.printError(
+            "Removed the builder \(name). Unset $BUILDX_BUILDER and $BUILDKIT_HOST if you have set them.")
     }
 
     /// Removes the builder and the socket, if they exist.
@@ -108,7 +132,7 @@ struct ProxyBuilder: Sendable {
 ///
 /// The steps of a job are its children, or commands of that shell.
 struct CIJob: Sendable {
-    let process: pid_t
+    private let process: pid_t
     /// Tells the process from a later one with its ID.
     private let startTime: Substring
 
@@ -135,7 +159,7 @@ struct CIJob: Sendable {
     }
 
     /// Reads proc_pid_stat(5); nil if the process has exited.
-    private static func status(of process: pid_t) -> (parent: pid_t, startTime: Substring)? {
+    fileprivate static func status(of process: pid_t) -> (parent: pid_t, startTime: Substring)? {
         let fields = read("stat", of: process).split(separator: ")").last?.split(separator: " ") ?? []
         guard fields.count > 19, fields[0] != "Z", let parent = pid_t(fields[1]) else { return nil }
         return (parent, fields[19])

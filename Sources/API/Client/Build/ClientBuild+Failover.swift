@@ -174,13 +174,16 @@ extension ClientBuild {
     ) async throws -> FailedAttempt {
         var lastReceived = (bytes: connection.transport.receivedBytes, at: SuspendingClock.now)
         while true {
-            try await Task.sleep(for: healthCheckInterval)
-            let remaining = idleTimeout - lastReceived.at.duration(to: .now)
-            _ = await connection.checkHealth(within: remaining > .zero ? remaining : healthCheckTimeout)
             // Any byte counts, because on a slow link the response may be queued behind other data.
-            let bytes = connection.transport.receivedBytes
-            if bytes != lastReceived.bytes { lastReceived = (bytes, .now) }
-            let idleTime = lastReceived.at.duration(to: .now)
+            func measure() -> (bytes: Int, idleTime: Duration) {
+                let bytes = connection.transport.receivedBytes
+                if bytes != lastReceived.bytes { lastReceived = (bytes, .now) }
+                return (bytes, lastReceived.at.duration(to: .now))
+            }
+            try await Task.sleep(for: healthCheckInterval)
+            let remaining = idleTimeout - measure().idleTime
+            _ = await connection.checkHealth(within: remaining > .zero ? remaining : healthCheckTimeout)
+            let (bytes, idleTime) = measure()
             guard idleTime >= idleTimeout, !StandardOutput.hasBegun.load(ordering: .relaxed) else { continue }
             let error = SolveError(
                 RPCError(code: .unavailable, message: "no answer for \(idleTime.components.seconds) s"))

@@ -15,6 +15,8 @@ package final class FailoverProxy: Sendable {
     let log: @Sendable (String) -> Void
     /// The address that has failed last comes last.
     let addresses: Mutex<[APIAddress]>
+    /// The time at which a client last found no node.
+    let gaveUp = Mutex<ContinuousClock.Instant?>(nil)
     private let clients = Mutex<[ObjectIdentifier: ProxiedClient]>([:])
 
     /// Creates a proxy whose `log` gets one line for each failover.

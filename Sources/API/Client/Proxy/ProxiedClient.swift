@@ -42,9 +42,10 @@ final class ProxiedClient: Sendable {
             do { try await makeAttempts() } catch {
                 try Task.checkCancellation()
                 let text =
-                    "no node can continue: \((error as? SolveError)?.message ?? "\(error)"). Check the cluster with "
+                    "no node accepts the build: \(Self.cause(of: error)). Check the cluster with "
                     + "`peerbuild status`, and run the build again"
                 proxy.log(text)
+                proxy.gaveUp.withLock { $0 = .now }
                 state.withLock(\.attempt).fail(RPCError(proxy: text))
             }
             caller.sendGoAway()
@@ -54,7 +55,10 @@ final class ProxiedClient: Sendable {
 
     private func makeAttempts() async throws {
         let addresses = proxy.addresses.withLock { $0 }
-        try await ClientBuild.withMigration(at: addresses, tls: proxy.tls, startTimeout: Self.startTimeout) {
+        // buildx connects several times before it reports an error.
+        let hasWaited = proxy.gaveUp.withLock { $0.map { .now - $0 < Self.startTimeout } ?? false }
+        let timeout = hasWaited ? nil : Self.startTimeout
+        try await ClientBuild.withMigration(at: addresses, tls: proxy.tls, startTimeout: timeout) {
             [proxy] address, error in
             proxy.log(Self.describe(error, at: address))
             proxy.addresses.withLock { $0 = $0.filter { $0 != address } + $0.filter { $0 == address } }
@@ -73,9 +77,17 @@ final class ProxiedClient: Sendable {
 
     private static func describe(_ error: any Error, at address: APIAddress) -> String {
         if error is BuildMigrated { return "the node at \(address) is draining" }
+        return "lost the node at \(address) (\(cause(of: error)))"
+    }
+
+    private static func cause(of error: any Error) -> String {
+        switch error {
         // The health check cancels the attempt of a node that hangs.
-        let cause = error is CancellationError ? "no answer" : (error as? SolveError)?.message ?? "\(error)"
-        return "lost the node at \(address) (\(cause))"
+        case is CancellationError: "no answer"
+        case let error as SolveError: error.message
+        case let error as UnreachableError: error.failures.map { "\($0.address): \($0.reason)" }.joined(separator: ", ")
+        default: "\(error)"
+        }
     }
 
     /// The references of the running builds; nil if one of them cannot be repeated.
