@@ -93,6 +93,22 @@ proxy_as_sidecar() {
     [ "$(on desktop docker wait sidecar)" = 0 ]
 }
 
+compose_through_deletion() {
+    local load build
+    failover_load
+    on desktop rm -r client
+    follow_connect desktop "Connect buildx, buildctl or peerbuild"
+    echo 'services: {app: {image: app, build: {context: context, target: step, args: {NAME: compose}}}}' >"$load/compose.yaml"
+    on desktop timeout 300 docker compose --progress plain --file "$load/compose.yaml" --project-name p build >"$load/log" 2>&1 &
+    build=$!
+    await 120 "the step" grep ' begun$' "$load/log"
+    delete_pod "$(coordinator_pod)"
+    wait $build
+    grep -F 'failover]' "$load/log"
+    [ "$(on desktop docker run --rm app cat /name)" = compose ]
+    on desktop "$peerbuild" connect --stop
+}
+
 test_kubernetes_failover() {
     ensure_kubernetes
     scenario "Kubernetes: install the chart for the failover proxy" install_chart "Deploy on Kubernetes"
@@ -100,4 +116,5 @@ test_kubernetes_failover() {
     scenario "Kubernetes: a rollout and forced deletions fail no build behind the proxy" roll_and_delete_under_load
     scenario "Docker: the proxy under buildx's docker-container driver survives a deleted pod" proxy_in_docker
     scenario "Docker: the proxy as an unprivileged sidecar survives a deleted pod" proxy_as_sidecar
+    scenario "Docker: Compose behind the proxy survives a deleted pod, and loads its image" compose_through_deletion
 }
