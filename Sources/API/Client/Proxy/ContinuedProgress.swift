@@ -26,9 +26,7 @@ struct ContinuedProgress {
             var vertex = vertex
             guard !isLeaving || vertex.error.isEmpty else { return nil }
             let isRepeated = vertex.cached || !vertex.hasStarted || vertex.name.hasPrefix("[internal] ")
-            guard !succeededEarlier.contains(vertex.digest) || !isRepeated || !vertex.error.isEmpty else {
-                return nil
-            }
+            if isSettled(vertex.digest), isRepeated, vertex.error.isEmpty { return nil }
             // Clients take another start for another run, and would wait for the end of the first.
             if interrupted.contains(vertex.digest), let first = running[vertex.digest] {
                 (vertex.started, vertex.cached) = (first.started, false)
@@ -37,7 +35,7 @@ struct ContinuedProgress {
             if vertex.hasCompleted, vertex.error.isEmpty { succeeded.insert(vertex.digest) }
             return vertex
         }
-        update.statuses.removeAll { succeededEarlier.contains($0.vertex) && running[$0.vertex] == nil }
+        update.statuses.removeAll { isSettled($0.vertex) }
         update.warnings.removeAll { !warnings.insert($0.hashValue).inserted && lossCount > 0 }
         if var line = failover.take() {
             line.completed = .init(date: now)
@@ -45,6 +43,9 @@ struct ContinuedProgress {
         }
         return update
     }
+
+    /// Whether the client shows a vertex as finished by an earlier attempt.
+    private func isSettled(_ digest: String) -> Bool { succeededEarlier.contains(digest) && running[digest] == nil }
 
     /// Returns the line about a lost node, unless that of the previous one is still shown.
     mutating func lost(_ cause: String, at now: Date) -> ProgressUpdate? {
