@@ -92,11 +92,16 @@ extension EndToEnd {
                         group.addTask {
                             try await server.serve { call in
                                 let isPoll = ["Check", "HandOver"].contains(call.method.method)
-                                if !isPoll, count(8) { try await Task.sleep(for: .seconds(600)) }
+                                func holdIfCut() async throws {
+                                    guard !isPoll, count(8) else { return }
+                                    await call.caller.waitUntilClosed()
+                                    throw CancellationError()
+                                }
+                                try await holdIfCut()
                                 let trailers = try await call.relay(to: connection.transport) { _ in
                                     _ = isPoll || count(1)
                                 }
-                                if !isPoll, count(8) { try await Task.sleep(for: .seconds(600)) }
+                                try await holdIfCut()
                                 return trailers
                             }
                         }

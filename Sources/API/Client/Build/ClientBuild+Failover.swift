@@ -9,7 +9,7 @@ extension ClientBuild {
     private static let healthCheckInterval = Duration.seconds(1)
     /// The time without data after which a node counts as dead, if another node responds.
     ///
-    /// Its peers have declared it dead by then.
+    /// Its peers suspect it by then.
     private static let idleTimeout = Duration.seconds(10)
 
     /// The idle timeout if no other node responds either.
