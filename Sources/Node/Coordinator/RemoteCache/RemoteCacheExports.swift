@@ -109,10 +109,13 @@ extension RemoteCacheExports {
         /// Takes the outputs of a result; without `everything`, only those that are a prefix of one of the trees.
         ///
         /// A prefix gets the layers of its tree, because only one of the two may be lazy.
-        mutating func take(_ found: VertexResult, from trees: [Build.Tree], everything: Bool) {
+        /// `timesAreUnique` is false if a step has several outputs, whose layers all have its time.
+        mutating func take(_ found: VertexResult, from trees: [Build.Tree], everything: Bool, timesAreUnique: Bool) {
             result = found
             for case (let output, let chain?) in found.outputs.enumerated() {
-                let tree = trees.map(\.tree).first { $0.chain.layers.starts(with: chain.layers, by: Self.isSame) }
+                let tree = trees.map(\.tree).first { tree in
+                    tree.chain.layers.starts(with: chain.layers) { Self.isSame($0, $1, byTime: timesAreUnique) }
+                }
                 guard let tree else {
                     if !everything { result?.outputs[output] = nil }
                     continue
@@ -124,10 +127,10 @@ extension RemoteCacheExports {
         }
 
         /// A lazy layer has no ID, and a step's has no diff ID; both have the nanosecond at which the step ended.
-        private static func isSame(_ one: LayerDescriptor, _ other: LayerDescriptor) -> Bool {
-            if one.id == other.id { return true }
+        private static func isSame(_ one: LayerDescriptor, _ other: LayerDescriptor, byTime: Bool) -> Bool {
+            guard one.isLazy || other.isLazy else { return one.id == other.id }
             if let diffID = one.diffID, other.diffID != nil { return diffID == other.diffID }
-            return one.created != nil && one.created == other.created
+            return byTime && one.created != nil && one.created == other.created
         }
     }
 
@@ -280,10 +283,11 @@ extension RemoteCacheExports {
             imported.merge(results) { first, _ in first }
         }
         var entries: [Entry] = []
+        let timesAreUnique = views.values.allSatisfy { $0.vertex.producedOutputs.count <= 1 }
         for view in order.compactMap({ views[$0] }) {
             var entry = Entry(view: view, keys: VertexKeys.Keys())
             if view.isExported, let result = view.result ?? view.lazyResult ?? imported[view.id] {
-                entry.take(result, from: trees, everything: everything)
+                entry.take(result, from: trees, everything: everything, timesAreUnique: timesAreUnique)
             }
             entry.keys = await build.keys.keys(of: view, among: views) { reading in
                 try? await node.fetcher.hold(reading, in: held)
