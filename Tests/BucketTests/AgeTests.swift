@@ -14,7 +14,7 @@ internal import Testing
         print("simulated day 30: \(young)\nsimulated last day: \(old)")
         #expect(old.hits * 100 >= old.idealHits * 97)
         #expect(old.wrongResults == 0 && old.failedSaves == 0)
-        for size in [\AgeSimulation.Sample.items, \.invalidations, \.savedImages] {
+        for size in [\AgeSimulation.Sample.items, \.invalidations, \.savedImages, \.memoryBytes, \.requests] {
             #expect(old[keyPath: size] * 10 <= young[keyPath: size] * 11, "\(size)")
         }
     }
