@@ -6,7 +6,6 @@ package enum StateLimit: String, Sendable, CaseIterable {
     case savedImages = "saved-images"
     case savedImageBlobs = "saved-image-blobs"
     case bucketItems = "bucket-items"
-    case bucketObjects = "bucket-objects"
     case stepProfiles = "step-profiles"
     case cacheMountHolders = "cache-mount-holders"
     case buildRecords = "build-records"
@@ -19,7 +18,7 @@ package enum StateLimit: String, Sendable, CaseIterable {
         case .invalidations: 262_144
         case .savedImages: 30_000
         case .savedImageBlobs: 500_000
-        case .bucketItems, .bucketObjects: 4_000_000
+        case .bucketItems: 4_000_000
         case .stepProfiles: 20_000
         case .cacheMountHolders: 8_192
         case .buildRecords: 5_000
@@ -35,7 +34,6 @@ package enum StateLimit: String, Sendable, CaseIterable {
         case .savedImages: "new images of the largest teams expire after an hour; lower --saved-image-ttl"
         case .savedImageBlobs: "saves remove the oldest images; lower --saved-image-ttl"
         case .bucketItems: "the least recently used results leave the bucket; lower --cache-bucket-max-age"
-        case .bucketObjects: "the bucket is no longer collected; lower --cache-bucket-max-size"
         case .stepProfiles: "the estimates of the least recently run steps are forgotten"
         case .cacheMountHolders: "the least recently written cache mounts are no longer found on other nodes"
         case .buildRecords: "the oldest build records are deleted before their time"

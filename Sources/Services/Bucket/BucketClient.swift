@@ -35,8 +35,6 @@ package final class BucketClient: CacheBucket {
         var hasDrained = false
         /// The files of the last garbage collection.
         var bases: [IndexFile.Name] = []
-        /// The number of objects at this node's last garbage collection.
-        var objectCount = 0
     }
 
     let settings: BucketSettings

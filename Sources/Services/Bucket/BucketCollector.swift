@@ -14,7 +14,6 @@ internal import Tasks
 struct BucketCollector: Sendable {
     /// The seconds after which a pack without an item is taken for the rest of an interrupted upload.
     static let orphanSeconds: Int64 = 6 * 3_600
-    private static let listingTimeout = Duration.seconds(600)
     private static let leasePrefix = "leases/"
     /// The seconds after which the lease of a killed node no longer counts.
     private static let leaseSeconds: Int64 = 900
@@ -131,23 +130,18 @@ struct BucketCollector: Sendable {
     /// Replaces the index with the items within some limits, and deletes the packs that none of them needs.
     func collect(within limits: RetentionPlan.Limits) async throws {
         let (index, now) = (client.index.current, UnixTime.seconds)
-        let listed = try await client.objects.list(client.packs.prefix, within: Self.listingTimeout)
-        client.state.withLock { $0.objectCount = listed.count }
-        let stored = Dictionary(grouping: listed) { PackStore.pack(of: $0.name) }
-        let plan = try await plan(
-            index, limits, isIntact: { stored[$0.id]?.reduce(0) { $0 + $1.bytes } == $0.bytes }, dropsObsolete: true)
+        let stored = try await client.objects.listPacks(client.packs.prefix)
+        let plan = try await plan(index, limits, isIntact: { stored[$0.id]?.bytes == $0.bytes }, dropsObsolete: true)
         // Both clocks must find an orphan old.
-        let latest = min(now, listed.map(\.modified).max() ?? now)
+        let latest = min(now, stored.values.map(\.modified).max() ?? now)
         func deletePacks(except named: Set<UInt64>) async throws {
             let tables = Set((Array(index.files.keys) + client.index.current.files.keys).map(\.id))
-            let unused = stored.filter { pack, objects in
-                guard let pack, !plan.packs.contains(pack), !named.contains(pack), !tables.contains(pack) else {
-                    return false
-                }
-                return plan.knownPacks.contains(pack)
-                    || objects.allSatisfy { $0.modified < latest - Self.orphanSeconds }
+            let unused = stored.filter { pack, listed in
+                guard !plan.packs.contains(pack), !named.contains(pack), !tables.contains(pack) else { return false }
+                return plan.knownPacks.contains(pack) || listed.modified < latest - Self.orphanSeconds
             }
-            try await client.objects.delete(unused.values.joined().map { client.packs.prefix + $0.name })
+            try await client.objects.delete(
+                unused.flatMap { pack, listed in listed.numbers.map { client.packs.name(pack, Int($0)) } })
         }
         func write() async throws {
             try await client.index.rewrite(

@@ -174,12 +174,7 @@ package final class BucketService: NodeComponent {
         }
     }
 
-    package var stateUsage: [StateLimit: Int] {
-        [
-            .bucketItems: Int(client.index.current.totals.itemCount),
-            .bucketObjects: client.state.withLock(\.objectCount),
-        ]
-    }
+    package var stateUsage: [StateLimit: Int] { [.bucketItems: Int(client.index.current.totals.itemCount)] }
 
     /// The current problems, at most one of each condition.
     package var problems: [BucketError] {

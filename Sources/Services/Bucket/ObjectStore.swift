@@ -11,6 +11,8 @@ final class ObjectStore: Sendable {
     static let readsMax = 12
     /// A request may take this long, and the time for its bytes at `bytesPerSecondMin`.
     private static let timeout = Duration.seconds(10)
+    /// Enough for 18 million objects at five pages a second.
+    private static let packListingTimeout = Duration.seconds(3_600)
     private static let bytesPerSecondMin = 500_000
 
     final class Counters: Sendable {
@@ -35,9 +37,24 @@ final class ObjectStore: Sendable {
     }
 
     /// Lists the objects whose names start with `start`, without that part.
-    func list(_ start: String, within limit: Duration = timeout) async throws -> [S3Client.Object] {
-        try await request(within: limit) { [self] in
-            try await client.list(prefix + start, countMax: StateLimit.bucketObjects.capacity)
+    func list(_ start: String) async throws -> [S3Client.Object] {
+        try await request(within: Self.timeout) { [self] in try await client.list(prefix + start, countMax: 1 << 20) }
+    }
+
+    /// Lists objects named `PACK.NUMBER`, and returns the sums for each pack; it holds one page at a time.
+    func listPacks(_ start: String) async throws -> [UInt64: ListedPack] {
+        try await request(within: Self.packListingTimeout) { [self] in
+            var packs: [UInt64: ListedPack] = [:]
+            try await client.list(prefix + start, countMax: .max - 1) { page in
+                for object in page {
+                    let parts = object.name.split(separator: ".")
+                    guard parts.count == 2, let id = UInt64(parts[0], radix: 16), let number = UInt32(parts[1]) else {
+                        continue
+                    }
+                    packs[id, default: ListedPack()].add(object, number: number)
+                }
+            }
+            return packs
         }
     }
 
@@ -79,5 +96,18 @@ final class ObjectStore: Sendable {
             counters.add("errors")
             throw BucketError(error, isWrite: isWrite)
         }
+    }
+}
+
+/// The objects of one pack or table in a listing.
+struct ListedPack: Sendable {
+    private(set) var bytes: Int64 = 0
+    /// The Unix second of the last write.
+    private(set) var modified = Int64.min
+    private(set) var numbers: [UInt32] = []
+
+    fileprivate mutating func add(_ object: S3Client.Object, number: UInt32) {
+        (bytes, modified) = (bytes + object.bytes, max(modified, object.modified))
+        numbers.append(number)
     }
 }

@@ -43,10 +43,7 @@ final class PackStore: Sendable {
         "\(prefix(fingerprint))\(String(pack, radix: 16)).\(object)"
     }
 
-    private func name(_ pack: UInt64, _ object: Int) -> String { Self.name(pack, object, fingerprint: fingerprint) }
-
-    /// Returns the pack of an object whose name follows `prefix`.
-    static func pack(of name: String) -> UInt64? { UInt64(name.prefix { $0 != "." }, radix: 16) }
+    func name(_ pack: UInt64, _ object: Int) -> String { Self.name(pack, object, fingerprint: fingerprint) }
 
     // MARK: Uploads
 

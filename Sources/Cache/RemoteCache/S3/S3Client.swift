@@ -68,10 +68,12 @@ package struct S3Client: Sendable {
         return bytes
     }
 
-    /// Lists the objects whose keys start with `prefix`, sorted by name; throws if there are more than `countMax`.
-    package func list(_ prefix: String, countMax: Int) async throws -> [Object] {
-        var (objects, token) = ([Object](), String?.none)
-        for _ in 0...countMax / 100 where objects.count <= countMax {
+    /// Passes each page of the objects whose keys start with `prefix` to `body`.
+    ///
+    /// - Throws: `RemoteCacheError`, also if there are more than `countMax` objects.
+    package func list(_ prefix: String, countMax: Int, _ body: ([Object]) -> Void) async throws {
+        var (count, token) = (0, String?.none)
+        for _ in 0...countMax / 100 where count <= countMax {
             let next = token.map { "continuation-token=\(PercentEncoding.encode($0))&" } ?? ""
             let response = try await send(
                 "GET", "", query: next + "list-type=2&prefix=" + PercentEncoding.encode(prefix))
@@ -79,11 +81,18 @@ package struct S3Client: Sendable {
             else {
                 throw RemoteCacheError.malformed("the response is no listing of a bucket", backend: requests.backend)
             }
-            objects += page.objects
-            token = page.token
-            if token == nil { return objects.sorted { $0.name < $1.name } }
+            body(page.objects)
+            (count, token) = (count + page.objects.count, page.token)
+            if token == nil { return }
         }
         throw RemoteCacheError.malformed("\(prefix) has more than \(countMax) objects", backend: requests.backend)
+    }
+
+    /// Returns all pages of a listing, sorted by name.
+    package func list(_ prefix: String, countMax: Int) async throws -> [Object] {
+        var objects: [Object] = []
+        try await list(prefix, countMax: countMax) { objects += $0 }
+        return objects.sorted { $0.name < $1.name }
     }
 
     /// Parses one page of `ListObjectsV2`, with the token of the next one; nil if it is incomplete or invalid.
