@@ -59,15 +59,13 @@ extension EndToEnd {
         func `a pull request borrows the free disk, and its team takes it back`(end: String) async throws {
             try await withWorkspace { workspace in
                 _ = try workspace.addMemoryFileSystem("a", bytes: 600 << 20)
-                // The default limit of a step allows for a running guest's writes only once they are measured.
-                let flags = end == "true" ? [] : ["--step-disk-limit", "0"]
-                let cluster = try await TestCluster.start(["a"], in: workspace, more: flags)
+                let cluster = try await TestCluster.start(["a"], in: workspace)
                 func start(_ command: String, in scope: String) throws -> Command {
                     let context = try workspace.context("FROM base\nRUN \(command)\n")
                     return try cluster["a"].startBuild(context, base: cluster.base, ["--scope", scope])
                 }
                 let guest = try start(
-                    "yes guest | head -c 330000000 >/f; sleep 1; echo guest-$((0+1)); \(end)", in: "shop/main/pr-1")
+                    "yes guest | head -c 330000000 >/f; echo guest-$((0+1)); \(end)", in: "shop/main/pr-1")
                 if end == "true" {
                     #expect(try await guest.end(within: 120).status == 0)
                 } else {

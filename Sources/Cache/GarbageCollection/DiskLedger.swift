@@ -52,7 +52,7 @@ package struct DiskLedger: Sendable {
     package func limits(of scope: CacheScope, _ policies: ScopePolicies, _ disk: DiskLimits, on total: Int64) -> Limits
     {
         guard !scope.isRoot else { return [:] }
-        let (share, team) = (share ?? total, policies.owner(of: scope).team)
+        let (share, team) = (min(total, share ?? total), policies.owner(of: scope).team)
         var limits = policies.limits(of: scope, \.bytesMax, within: disk.capacity(on: total, share: share))
         if !team.isUntrusted, limits[team] == nil, total > 0 {
             let usable = DiskLimits.usableBytes(on: total, share: share)
@@ -142,13 +142,13 @@ package struct DiskLedger: Sendable {
         for (owner, use) in uses { uses[owner]?.storedBeforeScan = use.stored }
     }
 
-    /// Records the result of a scan.
-    package mutating func record(_ scan: Scan) {
+    /// Records the result of a scan; untrusted containers may have written `unmeasured` bytes that are not charged yet.
+    package mutating func record(_ scan: Scan, unmeasured: Int64 = 0) {
         // The running writes of untrusted scopes look like those of other programs, and must not lower a team's limit.
-        let hasGuests = uses[DiskOwner(.root, isUntrusted: true)]?.running ?? 0 > 0
-        (share, teamBytes) = (hasGuests ? max(share ?? 0, scan.share) : scan.share, scan.teamBytes)
+        let running = uses[DiskOwner(.root, isUntrusted: true)]?.running ?? 0
+        (share, teamBytes) = (scan.share + running + unmeasured, scan.teamBytes)
         // The report does not have the running writes that have reduced the free space.
-        lendable = scan.lendable + (uses[DiskOwner(.root, isUntrusted: true)]?.running ?? 0)
+        lendable = scan.lendable + running
         if scan.time < recalledUntil { lendable = 0 }
         untrustedEntries = scan.untrustedBytes
         defer { borrowers = borrowers.filter { [uses] in uses[$0.key] != nil } }

@@ -40,13 +40,18 @@ package final class DiskWrite: Sendable {
     @TaskLocal package static var account: (any DiskAccount)?
 
     private static let trustedWork = Mutex<(running: Int, lastEnd: ContinuousClock.Instant?)>((0, nil))
+    /// The free bytes of the disk when each running untrusted container was last measured.
+    private static let freeWhenMeasured = Mutex<[ObjectIdentifier: Int64]>([:])
 
     private let account = DiskWrite.account
     private let bytes = Mutex<Int64>(0)
 
     package init() {}
 
-    deinit { end() }
+    deinit {
+        end()
+        if isUntrusted { Self.freeWhenMeasured.withLock { [id = ObjectIdentifier(self)] in $0[id] = nil } }
+    }
 
     /// Whether it counts toward an untrusted scope.
     package var isUntrusted: Bool { account?.isUntrusted == true }
@@ -65,6 +70,16 @@ package final class DiskWrite: Sendable {
     /// Whether this process works for a trusted account, or has done so within `period`.
     package static func hasTrustedWork(within period: Duration) -> Bool {
         trustedWork.withLock { $0.running > 0 || $0.lastEnd.map { .now - $0 < period } == true }
+    }
+
+    /// Returns the most that untrusted containers may have written since they were measured, if `free` bytes are left.
+    package static func unmeasuredUntrustedBytes(whenFree free: Int64) -> Int64 {
+        max(0, (freeWhenMeasured.withLock { $0.values.max() } ?? 0) - free)
+    }
+
+    /// Records the free space at the start or at a measurement of a container, which writes before it is charged.
+    package func noteFreeSpace(_ free: Int64) {
+        if isUntrusted { Self.freeWhenMeasured.withLock { $0[ObjectIdentifier(self)] = free } }
     }
 
     /// Throws unless the current account has room for `bytes`.

@@ -54,6 +54,7 @@ struct DiskUsageMeter: Sendable {
         clock_gettime(CLOCK_REALTIME_COARSE, &now)
         started = (now.tv_sec, now.tv_nsec)
         freeBytes = FileSystem.space(at: root)?.free ?? 0
+        charged.noteFreeSpace(freeBytes)
     }
 
     /// The time until `exceededLimit` should be called again.
@@ -93,6 +94,7 @@ struct DiskUsageMeter: Sendable {
     private mutating func scanForExceededLimit() -> StepDiskLimit? {
         guard scan() <= limit.bytes else { return limit }
         do { try charged.measure(estimate) } catch { return StepDiskLimit(error) }
+        charged.noteFreeSpace(freeBytes)
         return nil
     }
 

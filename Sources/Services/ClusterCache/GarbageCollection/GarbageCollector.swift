@@ -153,7 +153,8 @@ package actor GarbageCollector {
     private func recallLoans() async throws {
         ledger.withLock { $0.recall(at: UnixTime.now()) }
         while true {
-            let hadLoans = ledger.withLock(\.hasLoans)
+            let unmeasured = DiskWrite.unmeasuredUntrustedBytes(whenFree: disk()?.free ?? .max)
+            let hadLoans = unmeasured >= Self.gainMin || ledger.withLock(\.hasLoans)
             await waitForCurrentRun()
             _ = try await begin().value
             guard hadLoans else { return }
@@ -188,8 +189,12 @@ package actor GarbageCollector {
         // The first scan of a large store takes a while.
         let cache = tracker.total(whenFree: free) ?? layerBytes()
         // A trusted step may take back what pull requests use.
-        let lent = DiskWrite.account?.isUntrusted == true ? 0 : ledger.withLock(\.untrustedBytes)
+        let lent = DiskWrite.account?.isUntrusted == true ? 0 : untrustedBytes(whenFree: free)
         return limits.stepLimit(on: total, share: min(total, cache + free), free: min(total, free + lent))
+    }
+
+    private func untrustedBytes(whenFree free: Int64) -> Int64 {
+        ledger.withLock(\.untrustedBytes) + DiskWrite.unmeasuredUntrustedBytes(whenFree: free)
     }
 
     /// Waits until there is space for writing `bytes`, or until as much as possible has been freed.
@@ -226,7 +231,7 @@ package actor GarbageCollector {
     /// gets more than its disk limit.
     package func reclaimAfterDiskFull(isLast: Bool, isForStep: Bool) async -> Bool {
         guard let before = disk() else { return false }
-        if DiskWrite.account?.isUntrusted != true, ledger.withLock(\.untrustedBytes) >= Self.gainMin {
+        if DiskWrite.account?.isUntrusted != true, untrustedBytes(whenFree: before.free) >= Self.gainMin {
             _ = try? await withTimeout(Self.reclaimTimeout) { try await self.recallLoans() }
             if !isLast, disk()?.free ?? 0 >= before.free + Self.gainMin { return true }
         }
@@ -365,7 +370,8 @@ package actor GarbageCollector {
         ledger.withLock { $0.beginScan() }
         let report = try await backend.diskUsage()
         let counted = DiskLedger.Scan(report, limits, now: UnixTime.now())
-        ledger.withLock { $0.record(counted) }
+        let unmeasured = DiskWrite.unmeasuredUntrustedBytes(whenFree: report.freeBytes)
+        ledger.withLock { $0.record(counted, unmeasured: unmeasured) }
         if let (free, total) = inodes() {
             foreignInodes = max(0, report.records.reduce(total - free) { $0 - $1.inodes })
         }
