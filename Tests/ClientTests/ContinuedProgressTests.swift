@@ -31,4 +31,17 @@ import Testing
         #expect(runs.values.allSatisfy { $0.last?.hasCompleted == true })
         #expect(runs.keys.count { $0.hasPrefix("done") || $0.hasPrefix("joined") || $0.hasPrefix("[failover]") } == 3)
     }
+
+    /// The plain output of buildx stays with a running vertex for 5 s (`antiFlicker` in BuildKit v0.33).
+    @Test func `a finished source is shown as running again only while it downloads`() {
+        var progress = ContinuedProgress()
+        func shown(_ update: ProgressUpdate) -> [String] {
+            progress.continued(update, isLeaving: false, at: .distantPast).vertexes.map(\.name).filter { $0 == "image" }
+        }
+        _ = shown(.with { $0.vertexes = [Self.vertex("image", from: 1, isDone: true)] })
+        _ = progress.lost("cause", at: .distantPast)
+        #expect(shown(.with { $0.vertexes = [Self.vertex("image", from: 5, isDone: false)] }) == [])
+        #expect(shown(.with { $0.statuses = [.with { ($0.vertex, $0.current) = ("image", 1) }] }) == ["image"])
+        #expect(shown(.with { $0.vertexes = [Self.vertex("image", from: 5, isDone: true)] }) == ["image"])
+    }
 }

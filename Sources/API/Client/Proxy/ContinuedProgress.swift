@@ -14,6 +14,10 @@ struct ContinuedProgress {
     private var succeededEarlier: Set<String> = []
     /// The digests of the vertices that were running when a node was lost.
     private var interrupted: Set<String> = []
+    /// The finished sources that have started again, which are shown only if they download something.
+    ///
+    /// A lazy one does not end before the build, and the client's plain output would wait for it for 5 s.
+    private var restartedSources: [String: Vertex] = [:]
     private var warnings: Set<Int> = []
     /// The line about a failover that is in progress.
     private var failover: Vertex?
@@ -27,6 +31,10 @@ struct ContinuedProgress {
             guard !isLeaving || vertex.error.isEmpty else { return nil }
             let isRepeated = vertex.cached || !vertex.hasStarted || vertex.name.hasPrefix("[internal] ")
             if isSettled(vertex.digest), isRepeated, vertex.error.isEmpty { return nil }
+            if isSettled(vertex.digest), vertex.inputs.isEmpty, vertex.error.isEmpty {
+                restartedSources[vertex.digest] = vertex.hasCompleted ? nil : vertex
+                return nil
+            }
             // Clients take another start for another run, and would wait for the end of the first.
             if interrupted.contains(vertex.digest), let first = running[vertex.digest] {
                 (vertex.started, vertex.cached) = (first.started, false)
@@ -34,6 +42,12 @@ struct ContinuedProgress {
             if vertex.hasStarted { running[vertex.digest] = vertex.hasCompleted ? nil : vertex }
             if vertex.hasCompleted, vertex.error.isEmpty { succeeded.insert(vertex.digest) }
             return vertex
+        }
+        let working =
+            update.statuses.filter { $0.current > 0 && !$0.hasCompleted }.map(\.vertex) + update.logs.map(\.vertex)
+        for vertex in working.compactMap({ restartedSources.removeValue(forKey: $0) }) {
+            running[vertex.digest] = vertex
+            update.vertexes.append(vertex)
         }
         update.statuses.removeAll { isSettled($0.vertex) }
         update.warnings.removeAll { !warnings.insert($0.hashValue).inserted && lossCount > 0 }
@@ -50,7 +64,7 @@ struct ContinuedProgress {
     /// Returns the line about a lost node, unless that of the previous one is still shown.
     mutating func lost(_ cause: String, at now: Date) -> ProgressUpdate? {
         succeededEarlier.formUnion(succeeded)
-        interrupted = Set(running.keys)
+        (interrupted, restartedSources) = (Set(running.keys), [:])
         guard failover == nil else { return nil }
         lossCount += 1
         let line = Vertex.with {
