@@ -3,6 +3,7 @@ package import GRPCCore
 package import GRPCTransport
 package import Interfaces
 package import Protos
+internal import Synchronization
 
 /// A connection to one node or buildkitd, for the duration of one command.
 package struct NodeConnection: Sendable {
@@ -119,10 +120,24 @@ package struct NodeConnection: Sendable {
 }
 
 extension NodeConnection.TLS {
+    /// The last context with the contents of its files, because OpenSSL 3 takes milliseconds to parse them.
+    private static let last = Mutex<(contents: [Data?], context: TLSContext)?>(nil)
+
     /// Reads the files.
     fileprivate func context() throws(CallError) -> TLSContext {
+        let paths = [authority, certificate, key]
+        // A pipe can be read only once.
+        let contents = paths.map { path -> Data? in
+            var status = stat()
+            guard let path, stat(path, &status) == 0, status.st_mode & S_IFMT == S_IFREG else { return nil }
+            return FileManager.default.contents(atPath: path)
+        }
+        let isComparable = !contents.contains(nil)
+        if isComparable, let last = Self.last.withLock({ $0 }), last.contents == contents { return last.context }
         do throws(TLSContext.FileError) {
-            return try TLSContext.client(.init(authority: authority, certificate: certificate, key: key))
+            let context = try TLSContext.client(.init(authority: authority, certificate: certificate, key: key))
+            Self.last.withLock { $0 = (contents, context) }
+            return context
         } catch {
             let option =
                 switch error.part {
