@@ -219,6 +219,46 @@ extension EndToEnd {
             }
         }
 
+        @Test func `an interrupt cancels the steps of a build whose coordinator hangs`() async throws {
+            try await ProxySandbox.with { sandbox in
+                let (a, b) = (try sandbox.cluster["a"], try sandbox.cluster["b"])
+                try await a.drain([a])
+                try await sandbox.connect()
+                let context = try sandbox.workspace.context("FROM \(sandbox.base)\n\(Self.run) \(Self.gate)\n")
+                let build = try await sandbox.begin("exec docker buildx build .", in: context)
+                a.send(SIGSTOP)
+                defer { a.send(SIGKILL) }
+                // The third signal ends buildx at once.
+                try await eventually("buildx has ended") {
+                    build.send(SIGINT)
+                    return !build.isRunning
+                }
+                try await eventually("the step has ended", within: 45) {
+                    try FileManager.default.contentsOfDirectory(atPath: b.root + "/run").allSatisfy {
+                        !FileManager.default.fileExists(atPath: "\(b.root)/run/\($0)/config.json")
+                    }
+                }
+            }
+        }
+
+        @Test func `a step that kills its nodes does not visit them all`() async throws {
+            try await ProxySandbox.with(["a", "b", "c", "d"]) { sandbox in
+                // A cordoned node runs only steps of its own builds.
+                try await sandbox.cluster["d"].drain(sandbox.cluster.nodes)
+                try await sandbox.connect()
+                let context = try sandbox.workspace.context("FROM \(sandbox.base)\nRUN \(Self.id); sleep 1000\n")
+                let build = try sandbox.start("docker buildx build .", in: context)
+                for (earlier, node) in sandbox.cluster.nodes.prefix(3).enumerated() {
+                    try await eventually("the step runs at \(node.name)", within: 60, state: { build.errors }) {
+                        Set(build.errors.matches(of: /\s([0-9a-f-]{36})\n/).map(\.1)).count > earlier
+                    }
+                    try await node.crash()
+                }
+                let result = try await build.end(within: 60)
+                #expect(result.errors.contains("while they ran this step (a, b, c)"), "\(result.errors)")
+            }
+        }
+
         @Test func `the command can be repeated, and its proxy ends with the job`() async throws {
             try await ProxySandbox.with(["a"]) { sandbox in
                 let (address, path) = (try sandbox.cluster["a"].address, sandbox.workspace.path)
@@ -234,7 +274,8 @@ extension EndToEnd {
                 try await eventually("the second proxy ends") { try proxies() == 0 }
 
                 let job = """
-                    CI=true sh -c '\(try TestNode.binary()) connect \(address); true' >variables
+                    : >job.env; GITHUB_ENV=job.env CI=true sh -c '\(try TestNode.binary()) connect \(address); true' >variables
+                    grep -q '^BUILDX_BUILDER=' job.env
                     CI=true sh -c '\(try TestNode.binary()) connect \(address); true' >other; ! cmp -s variables other || exit 1
                     . ./variables; docker buildx inspect $BUILDX_BUILDER; \(try TestNode.binary()) status
                     """

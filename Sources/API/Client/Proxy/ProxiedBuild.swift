@@ -57,8 +57,14 @@ actor ProxiedBuild {
             solved.fulfil(())
             for replay in replays.values { replay.fulfil(()) }
         }
+        var last: ProxyAttempt?
+        defer {
+            if Task.isCancelled, let last {
+                Task { [client, reference] in await client.cancel(reference, lastSentIn: last) }
+            }
+        }
         let response = try await client.repeating { attempt in
-            firstAttempt = firstAttempt ?? attempt.id
+            (firstAttempt, last) = (firstAttempt ?? attempt.id, attempt)
             var headers = metadata(call.metadata, in: attempt)
             for trait in failover.traitsOfNextAttempt(hasOtherNodes: attempt.hasOtherNodes) {
                 headers.addString(trait, forKey: ClientTraits.header)

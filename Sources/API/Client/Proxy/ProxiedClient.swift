@@ -14,6 +14,9 @@ final class ProxiedClient: Sendable {
 
     /// The time for which a new client waits for a node; buildx gives up after 20 s, and would hide the cause.
     private static let startTimeout = Duration.seconds(15)
+    /// The number of addresses at which a build is cancelled at a time; one may hang.
+    private static let cancelledAtMax = 2
+    private static let cancelRetryDelay = Duration.seconds(4)
     /// The services whose other methods take one request message, and can be called again.
     private static let repeatableServices: Set = [
         "moby.buildkit.v1.Control", "containerd.services.content.v1.Content", "grpc.health.v1.Health",
@@ -113,6 +116,29 @@ final class ProxiedClient: Sendable {
             let attempt = try await state.withLock(\.attempt).value
             do { return try await body(attempt) } catch is ProxyAttempt.Lost {
                 try await onLoss(attempt.end.value)
+            }
+        }
+    }
+
+    /// Ends the steps of a build that the client has cancelled, if the node that has its `Solve` cannot do that.
+    ///
+    /// They would otherwise wait for a failover.
+    func cancel(_ reference: String, lastSentIn attempt: ProxyAttempt) async {
+        if attempt.end.outcome == nil, await attempt.connection.checkHealth(within: .seconds(1)) == .answered { return }
+        let addresses = proxy.addresses.withLock { $0 }
+        _ = try? await withTimeout(FailoverPolicy.redialTimeout) { [proxy] in
+            await addresses.firstResult(limit: Self.cancelledAtMax) { address -> Bool? in
+                try? await NodeConnection.with(anyOf: [address], tls: proxy.tls) { connection in
+                    while true {
+                        do {
+                            _ = try await connection.builds.cancel(.with { $0.ref = reference })
+                            return true
+                        } catch let error as RPCError where error.code != .failedPrecondition {
+                            // Nodes know of the steps only once they have given up the coordinator.
+                            try await Task.sleep(for: Self.cancelRetryDelay)
+                        }
+                    }
+                }
             }
         }
     }
