@@ -38,6 +38,9 @@ struct ScriptTests {
         (98, "43 split 0,1 for 45; 61 clone 3 for 1"),
         // A recently started node yielded to its clone.
         (235, "0 clone 6 for 1"),
+        // A member without UDP could not refute a suspicion, and died with the first lost TCP probe.
+        (79_675_786, "328 loss 40 2 for 330; 525 blocked 2 for 63"),
+        (16_149_096, "310 loss 38 4 for 43; 316 blocked 3 for 67"),
     ])
     func `scripts that once broke an invariant break none`(seed: UInt64, text: String) throws {
         var run = ScriptRun()

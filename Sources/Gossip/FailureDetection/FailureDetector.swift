@@ -119,7 +119,7 @@ struct FailureDetector: Sendable {
 
     /// Handles the result of a TCP probe.
     ///
-    /// Returns a member whose table entry is outdated, so that the caller exchanges states with it.
+    /// Returns a member whose table entry is outdated or that must refute, so that the caller exchanges states with it.
     mutating func connectFinished(
         _ token: UInt64, _ outcome: TCPProbeResult, at now: MonotonicInstant, as local: inout LocalNode
     ) -> PeerID? {
@@ -130,6 +130,12 @@ struct FailureDetector: Sendable {
         case .answered(let probe, let incarnation):
             probeAnswered(
                 probe.number, by: probe.subject, bootID: probe.bootID, incarnation: incarnation, at: now, as: &local)
+            // A member without UDP learns of a public suspicion, and refutes it, only in a state exchange.
+            guard var suspicion = local.table.suspicions[probe.subject] else { return nil }
+            suspicion.evidence = .accepted
+            suspicion.startedAt = now
+            setSuspicion(suspicion, of: probe.subject, as: &local)
+            return probe.subject
         }
         return nil
     }
