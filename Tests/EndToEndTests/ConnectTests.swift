@@ -186,6 +186,20 @@ extension EndToEnd {
             }
         }
 
+        @Test func `a debug shell says that its node is lost`() async throws {
+            try await ProxySandbox.with { sandbox in
+                try await sandbox.connect()
+                let context = try sandbox.workspace.context("FROM \(sandbox.base)\nRUN exit 3\n")
+                let debug = "BUILDX_EXPERIMENTAL=1 docker buildx debug --invoke /bin/sh --on error build ."
+                let build = try sandbox.start("mkfifo in; exec script -qfc '\(debug)' terminal 0<>in", in: context)
+                defer { build.send(SIGKILL) }
+                func terminal() -> String { (try? sandbox.workspace.text(of: context + "/terminal")) ?? "" }
+                try await eventually("the shell prompts", within: 60, state: terminal) { terminal().contains("/ # ") }
+                try await sandbox.cluster["a"].crash()
+                try await eventually("the cause is shown", state: terminal) { terminal().contains("cannot move to") }
+            }
+        }
+
         @Test func `a begun archive is not written twice`() async throws {
             try await ProxySandbox.with { sandbox in
                 try await sandbox.connect()

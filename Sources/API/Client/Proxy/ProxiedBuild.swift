@@ -4,11 +4,13 @@ internal import GRPCTransport
 internal import Interfaces
 internal import Protos
 internal import SwiftProtobuf
+internal import Synchronization
 internal import Tasks
 
 /// The calls of one build, which the proxy repeats at each coordinator.
 actor ProxiedBuild {
     private typealias Bridge = Moby_Buildkit_V1_Frontend_LLBBridge.Method
+    private typealias ExecMessage = Moby_Buildkit_V1_Frontend_ExecMessage
 
     let reference: String
     private let client: ProxiedClient
@@ -96,14 +98,27 @@ actor ProxiedBuild {
         return [:]
     }
 
-    func exec(_ call: RelayedCall) async throws -> Metadata {
-        try await client.repeating { attempt in
+    nonisolated func exec(_ call: RelayedCall) async throws -> Metadata {
+        // The ID of the last process that has a terminal.
+        let shell = Mutex<String?>(nil)
+        return try await client.repeating { attempt in
             var call = call
-            call.metadata = metadata(call.metadata, in: attempt)
-            return try await attempt.run { [call] in try await call.relay(to: attempt.connection.transport) }
-        } onLoss: {
-            try checkIsRepeatable(after: $0)
-            throw RPCError(proxy: $0)
+            call.metadata = await metadata(call.metadata, in: attempt)
+            return try await attempt.run { [call] in
+                try await call.relay(to: attempt.connection.transport) {
+                    let message = try ExecMessage(serializedBytes: $0)
+                    if message.init_p.tty, message.init_p.fds.contains(1) { shell.withLock { $0 = message.processID } }
+                }
+            }
+        } onLoss: { loss in
+            let error = RPCError(proxy: "\(loss), and a container cannot move to another node; run the build again")
+            // buildx does not show the error of a debug shell.
+            if let id = shell.withLock({ $0 }) {
+                let text = Data("\r\n\(error.message)\r\n".utf8)
+                let output = ExecMessage.with { ($0.processID, $0.file.fd, $0.file.data) = (id, 1, text) }
+                try await call.send([output.serializedBytes()])
+            }
+            throw error
         }
     }
 
