@@ -294,7 +294,7 @@ let package = Package(
                 "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel",
                 "ContentStore", "DashboardModel", "Exporters", "Files", "GitSource", "GoFormats", "Gossip",
                 "ImageSource", "Interfaces", "LLB", "OCI", "Registry", "RemoteCache", "Scheduler", "Snapshots",
-                "Solver", "Tasks", "Telemetry", "Worker", logging, protobuf,
+                "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
 
         // BuildKit's API, and its client.

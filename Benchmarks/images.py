@@ -159,7 +159,7 @@ class Bench:
     def start(self, name, command, *probe):
         return start(self.stack, self.work / f"{name}.log", command, *probe)
 
-    def set_up(self, base):
+    def start_docker(self):
         options, work = self.options, self.work
         os.environ.pop("DOCKER_CONTEXT", None)
         os.environ.update(
@@ -169,6 +169,10 @@ class Bench:
             "--config-file", work / "docker.json", "--data-root", work / "docker", "--exec-root", work / "run",
             "--pidfile", work / "docker.pid", "-H", os.environ["DOCKER_HOST"], "--bridge", "none", "--iptables=false",
         ], "docker", "version")
+
+    def set_up(self, base):
+        options, work = self.options, self.work
+        self.start_docker()
         registry = start_registry(self.stack, work)
         run(options.buildx, "create", "--use", "--driver", "remote", BUILDKITD)
         self.start("buildkitd", shlex.split(options.buildkitd) + ["--root", work / "buildkitd", "--addr", BUILDKITD],
@@ -271,6 +275,21 @@ class Bench:
         self.report("Their peak extra memory, MB", ours[1], theirs[1], "at most 100", lambda a, _: a <= 100, max)
 
 
+def parse_with_programs(parser):
+    """Adds the options that name other programs, and returns all options once those are found."""
+    parser.add_argument("--buildx", metavar="FILE", default="/usr/libexec/docker/cli-plugins/docker-buildx")
+    parser.add_argument("--buildkitd", metavar="COMMAND",
+                        default="buildkitd --oci-worker-binary crun --containerd-worker=false")
+    parser.add_argument("--dockerd", metavar="COMMAND", default="dockerd")
+    options = parser.parse_args()
+    options.peerbuild = os.environ["PEERBUILD_BINARY"]
+    for program in [options.buildx, shlex.split(options.buildkitd)[0], shlex.split(options.dockerd)[0], "docker",
+                    "docker-registry", "skopeo", "curl"]:
+        if not shutil.which(program):
+            parser.error(f"{program} is not installed")
+    return options
+
+
 def main():
     parser = argparse.ArgumentParser(
         prog="scripts/bench images", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -279,18 +298,9 @@ def main():
     parser.add_argument("--megabytes", type=int, default=1000, help="the image's size, unpacked (default: 1000)")
     parser.add_argument("--rounds", type=int, default=5, help="measurements of each side (default: 5)")
     parser.add_argument("--inputs", type=Path, metavar="DIR", help="keep the base image here for later runs")
-    parser.add_argument("--buildx", metavar="FILE", default="/usr/libexec/docker/cli-plugins/docker-buildx")
-    parser.add_argument("--buildkitd", metavar="COMMAND",
-                        default="buildkitd --oci-worker-binary crun --containerd-worker=false")
-    parser.add_argument("--dockerd", metavar="COMMAND", default="dockerd")
-    options = parser.parse_args()
-    options.peerbuild = os.environ["PEERBUILD_BINARY"]
+    options = parse_with_programs(parser)
     if not set(options.rows) <= set(rows) or min(options.rounds, options.megabytes) < 1:
         parser.error(f"the rows are {', '.join(rows)}; --rounds and --megabytes must be positive")
-    for program in [options.buildx, shlex.split(options.buildkitd)[0], shlex.split(options.dockerd)[0], "docker",
-                    "docker-registry", "skopeo", "curl"]:
-        if not shutil.which(program):
-            parser.error(f"{program} is not installed")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     with contextlib.ExitStack() as stack:
         work = Path(tempfile.mkdtemp(prefix="peerbuild-", dir=os.environ.get("TMPDIR", "/var/tmp")))

@@ -13,9 +13,8 @@ import Testing
     private static func patch(_ layers: Int, base: Int = 0, epoch: String? = nil) -> ConfigPatch {
         ConfigPatch(
             platform: platform,
-            layers: (0..<layers).map {
-                ConfigPatch.Layer(diffID: Digest.of([UInt8($0)]), created: "2024-01-0\($0 + 1)T00:00:00Z")
-            }, baseLayerCount: base, epoch: epoch, inlineCache: nil)
+            times: (0..<layers).map { "2024-01-0\($0 + 1)T00:00:00Z" },
+            diffIDs: (0..<layers).map { Digest.of([UInt8($0)]) }, baseLayerCount: base, epoch: epoch, inlineCache: nil)
     }
 
     private static func history(_ bytes: [UInt8]) throws -> [ImageConfig.History] {

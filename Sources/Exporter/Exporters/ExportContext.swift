@@ -5,6 +5,11 @@ package import Interfaces
 /// The services of the node that runs an export.
 package protocol ExportHost: Sendable {
     var savedImages: SavedImageClient { get }
+    /// Nil outside a node.
+    var fileLists: (any FileListStore)? { get }
+
+    /// Returns the union of some `SavedImage.origins`.
+    func origins(merging encoded: [[UInt8]]) throws -> [UInt8]
 
     func imageWriter(
         for session: (any StepSession)?, of build: BuildIdentity, progress: @escaping OperationContext.Progress

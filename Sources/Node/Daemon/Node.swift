@@ -151,7 +151,7 @@ package final class Node: Sendable {
         let exports = PeerExportService(
             runner: ExportRunner(
                 loader: loader, registry: registry, fetcher: fetcher, workDirectory: stores.root + "/exports",
-                savedImages: saved),
+                savedImages: saved, fileLists: RecordedFileLists(records: records, fetcher: fetcher)),
             dialer: cluster, trees: settings.process.treeSender)
         let imagePush = SavedImagePush(exports, index: savedImages, blobs: savedBlobs)
 

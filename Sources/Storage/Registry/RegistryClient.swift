@@ -49,7 +49,7 @@ package final class RegistryClient: Sendable {
     /// Tokens are stored only in the returned object. `isInsecure` allows HTTP and unverified TLS (the exporter
     /// attribute `registry.insecure`). `waiting` is called when a request starts and stops waiting for a slow registry.
     package func repository(
-        of reference: Reference, credentials: any CredentialSource, isInsecure: Bool = false,
+        of reference: Reference, credentials: any CredentialSource, isInsecure: Bool = false, usesMirrors: Bool = true,
         waiting: (@Sendable (_ text: String, _ isOver: Bool) -> Void)? = nil
     ) -> Repository {
         var configuration = configuration
@@ -57,6 +57,7 @@ package final class RegistryClient: Sendable {
         let transport = HTTPTransport(
             client: client.with(configuration.limits, for: credentials.scope.path), waiting: waiting,
             mayUseKeyPairs: credentials.acceptsNodeCredentials && allowsNodeCredentials(in: credentials.scope))
+        if !usesMirrors { configuration.hosts[reference.host]?.mirrors = [] }
         if isInsecure {
             configuration.hosts[reference.host, default: RegistryHostConfiguration()].insecure = true
             configuration.hosts[reference.host]?.http = true

@@ -3,15 +3,41 @@ package struct TreeDiff: Sendable {
     package private(set) var entries: [LayerEntry] = []
     /// The inode of each file of `entries` in the upper tree, by path.
     private var inodes: [[UInt8]: MergedTree.Inode] = [:]
+    private var comparesDirectoryTimes = false
+    /// The paths that count as changed, with their parents.
+    private var rewritten: Set<[UInt8]> = []
 
     /// Compares two trees.
     ///
     /// As in BuildKit, modification times are compared for everything but directories.
-    package init(from lower: MergedTree, to upper: MergedTree) {
+    package init(from lower: MergedTree, to upper: MergedTree) { compare(lower, upper) }
+
+    /// Compares two trees including the times of directories, and takes the paths in `rewriting` for changed.
+    package init(exactlyFrom lower: MergedTree, to upper: MergedTree, rewriting: [[UInt8]]) {
+        (comparesDirectoryTimes, rewritten) = (true, Self.parents(of: rewriting).union(rewriting))
+        compare(lower, upper)
+    }
+
+    /// Returns all directories above some paths, including the root.
+    package static func parents(of paths: [[UInt8]]) -> Set<[UInt8]> {
+        var parents: Set<[UInt8]> = []
+        for var path in paths {
+            repeat { path = LayerEntry.parent(of: path) } while parents.insert(path).inserted && !path.isEmpty
+        }
+        return parents
+    }
+
+    private mutating func compare(_ lower: MergedTree, _ upper: MergedTree) {
         compareChildren(lower.root, upper.root, at: [])
-        let (old, new) = (lower.root.entry, upper.root.entry)
-        if Self.metadata(old) != Self.metadata(new) { entries.append(new.at([])) }
+        if !isSameDirectory(lower.root, upper.root) { entries.append(upper.root.entry.at([])) }
         entries.linkFiles(by: inodes)
+    }
+
+    private func isSameDirectory(_ lower: MergedTree.Node?, _ upper: MergedTree.Node) -> Bool {
+        guard let lower, lower.isDirectory, Self.metadata(lower.entry) == Self.metadata(upper.entry) else {
+            return false
+        }
+        return !comparesDirectoryTimes || lower.entry.modified == upper.entry.modified
     }
 
     private mutating func compareChildren(_ lower: MergedTree.Node?, _ upper: MergedTree.Node, at path: [UInt8]) {
@@ -34,16 +60,16 @@ package struct TreeDiff: Sendable {
 
     private mutating func compare(_ lower: MergedTree.Node?, _ upper: MergedTree.Node, at path: [UInt8]) {
         // Both trees share this node, so nothing below it can differ.
-        if let lower, lower.isSame(as: upper) { return }
+        let isRewritten = !rewritten.isEmpty && rewritten.contains(path)
+        if let lower, !isRewritten, lower.isSame(as: upper) { return }
         if upper.isDirectory {
             let position = entries.count
             compareChildren(lower, upper, at: path)
-            let isSame =
-                lower?.isDirectory == true && lower.map { Self.metadata($0.entry) } == Self.metadata(upper.entry)
+            let isSame = isSameDirectory(lower, upper)
             if !isSame || entries.count > position { entries.insert(upper.entry.at(path), at: position) }
             return
         }
-        if let lower, lower.kind == upper.kind, lower.entry.modified == upper.entry.modified,
+        if let lower, !isRewritten, lower.kind == upper.kind, lower.entry.modified == upper.entry.modified,
             Self.metadata(lower.entry) == Self.metadata(upper.entry)
         {
             return

@@ -8,8 +8,10 @@ internal import OCI
 /// The coordinator records outputs by layer id, because the blobs only exist once the image is exported.
 struct ProvenanceLayers {
     let chain: LayerChain
-    /// The exported blobs, one per layer of `chain`.
+    /// The exported blobs, one for each of the first layers of `chain`.
     let blobs: [Descriptor]
+    /// The image of which a delta export has kept layers.
+    var previousImage: String?
 
     /// The JSON paths of the build metadata in SLSA provenance v1 and v0.2.
     private static let paths = [
@@ -24,13 +26,17 @@ struct ProvenanceLayers {
     private func changed(_ text: [UInt8], at place: ArraySlice<String>) -> [UInt8]? {
         guard var object = RawJSONObject(text) else { return nil }
         if let name = place.first {
-            guard let inner = object.members[name], let changed = changed(inner, at: place.dropFirst()) else {
+            guard let inner = object.members[name] ?? (place.count == 1 ? Array("{}".utf8) : nil),
+                let changed = changed(inner, at: place.dropFirst())
+            else {
                 return nil
             }
             object.members[name] = changed
         } else {
-            guard let layers = layers(in: object) else { return nil }
-            object.members["layers"] = layers
+            let layers = layers(in: object)
+            guard layers != nil || previousImage != nil else { return nil }
+            if let layers { object.members["layers"] = layers }
+            object.members["peerbuild_previous_image"] = previousImage.map { JSONValue.string($0).compact }
         }
         return object.json.compact
     }

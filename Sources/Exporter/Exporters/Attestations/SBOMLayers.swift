@@ -1,4 +1,3 @@
-internal import ClusterModel
 internal import Foundation
 internal import GoFormats
 internal import OCI
@@ -9,8 +8,9 @@ struct SBOMLayers {
     private static let unsetComments: [[UInt8]?] = [nil, Array("\"\"".utf8), Array("null".utf8)]
 
     let tree: MergedTree
-    let chain: LayerChain
-    /// The exported blobs, one per layer of `chain`.
+    /// The IDs of the layers of `tree`.
+    let layers: [Digest]
+    /// The exported blobs, one per layer.
     let blobs: [Descriptor]
 
     /// Adds the comment `layerID: DIGEST` to each file that has no comment.
@@ -23,7 +23,7 @@ struct SBOMLayers {
         let commented = files.map { text -> JSONValue in
             guard var file = RawJSONObject(text), Self.unsetComments.contains(file.members["comment"]),
                 let name = file.members["fileName"].flatMap({ try? JSONDecoder().decode(String.self, from: Data($0)) }),
-                let layer = tree.lookup(name)?.layer, let index = chain.layers.lastIndex(where: { $0.id == layer }),
+                let layer = tree.lookup(name)?.layer, let index = layers.lastIndex(of: layer),
                 index < blobs.count
             else { return .raw(text) }
             file.members["comment"] = JSONValue.string("layerID: \(blobs[index].digest)").compact

@@ -15,6 +15,7 @@ package struct AssembledImage: Sendable {
         /// The registries that have each layer's blob, by digest.
         package var origins: [Digest: [BlobOrigin]]
         package var attestation: Attested?
+        var delta: DeltaExport.Layers?
     }
 
     /// An attestation manifest with its blobs.

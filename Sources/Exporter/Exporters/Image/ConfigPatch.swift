@@ -7,25 +7,17 @@ internal import OCI
 ///
 /// It replaces `rootfs`, `history` and `created`, and preserves all other fields.
 struct ConfigPatch: Sendable {
-    /// The facts of an exported layer that appear in the config.
-    struct Layer: Sendable {
-        var diffID: Digest
-        /// The RFC 3339 time for a history entry that has none; nil if only the files of a lazy layer have it.
-        var created: String?
-
-        fileprivate func time() throws(LazyLayerError) -> String {
-            guard let created else { throw LazyLayerError() }
-            return created
-        }
-    }
-
     /// BuildKit's history comment for layers without an instruction.
     private static let comment = "buildkit.exporter.image.v0"
     private static let defaultPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
     var platform: Platform
-    var layers: [Layer]
-    /// The number of `layers` that belong to the base image.
+    /// For each layer of the build, the RFC 3339 time for a history entry that has none; nil if only the files of a lazy
+    /// layer have it.
+    var times: [String?]
+    /// Those of the exported layers.
+    var diffIDs: [Digest]
+    /// The number of layers that belong to the base image.
     var baseLayerCount: Int
     /// `SOURCE_DATE_EPOCH` in RFC 3339 format, or nil to keep timestamps.
     var epoch: String?
@@ -33,6 +25,10 @@ struct ConfigPatch: Sendable {
     var baseHistory: [ImageConfig.History] = []
     /// The inline cache records as JSON.
     var inlineCache: [UInt8]?
+    /// The index from which the exported layers belong to no instruction.
+    var deltaStart: Int?
+    /// The comment of a last history entry without a layer.
+    var lastComment: String?
 
     /// Returns the patched config as compact JSON, and its `created` time.
     func apply(to config: [UInt8]?) throws -> (bytes: [UInt8], created: String?) {
@@ -54,6 +50,7 @@ struct ConfigPatch: Sendable {
         }
         var created = Self.string(object.members["created"]) ?? history.compactMap(\.created).last
         if let epoch, object.members["created"] != nil { created = Self.earlier(created, epoch) }
+        addDeltaEntries(to: &history)
         object.members["rootfs"] = rootfs.compact
         object.members["history"] = JSONValue.array(history.map(Self.value)).compact
         if let created { object.members["created"] = JSONValue.string(created).compact }
@@ -62,6 +59,24 @@ struct ConfigPatch: Sendable {
             JSONValue.string(Data($0).base64EncodedString()).compact
         }
         return (object.json.compact, created)
+    }
+
+    /// Gives each layer from `deltaStart` on an entry of its own, since runtimes need one for each layer.
+    private func addDeltaEntries(to history: inout [ImageConfig.History]) {
+        var entry = ImageConfig.History(created: history.last?.created, createdBy: "", comment: "peerbuild.delta")
+        if let deltaStart {
+            for index in history.indices.filter({ history[$0].emptyLayer != true }).dropFirst(deltaStart) {
+                history[index].emptyLayer = true
+            }
+            history += diffIDs.dropFirst(deltaStart).map { _ in entry }
+        }
+        (entry.comment, entry.emptyLayer) = (lastComment, true)
+        if lastComment != nil { history.append(entry) }
+    }
+
+    private func time(ofLayer index: Int) throws(LazyLayerError) -> String {
+        guard let time = times[index] else { throw LazyLayerError() }
+        return time
     }
 
     /// The default config for a result that has none.
@@ -73,7 +88,7 @@ struct ConfigPatch: Sendable {
         ]).compact
     }
 
-    private var rootfs: JSONValue { JSONValue(["type": "layers", "diff_ids": layers.map(\.diffID.description)]) }
+    private var rootfs: JSONValue { JSONValue(["type": "layers", "diff_ids": diffIDs.map(\.description)]) }
 
     private static func history(_ text: [UInt8]?) throws(ExportError) -> [ImageConfig.History] {
         guard let text, text != Array("null".utf8) else { return [] }
@@ -101,14 +116,14 @@ struct ConfigPatch: Sendable {
     /// first entries after them are marked empty. Missing entries are appended.
     private func balance(_ history: inout [ImageConfig.History]) throws {
         let withLayer = history.indices.filter { history[$0].emptyLayer != true }
-        if withLayer.count > layers.count {
-            let surplus = withLayer.count - layers.count
-            let candidates = withLayer.dropFirst(min(baseLayerCount, layers.count))
+        if withLayer.count > times.count {
+            let surplus = withLayer.count - times.count
+            let candidates = withLayer.dropFirst(min(baseLayerCount, times.count))
             for index in candidates.prefix(surplus) { history[index].emptyLayer = true }
             return
         }
-        for layer in layers.dropFirst(withLayer.count) {
-            history.append(ImageConfig.History(created: try layer.time(), createdBy: "", comment: Self.comment))
+        for layer in times.indices.dropFirst(withLayer.count) {
+            history.append(ImageConfig.History(created: try time(ofLayer: layer), createdBy: "", comment: Self.comment))
         }
     }
 
@@ -116,11 +131,11 @@ struct ConfigPatch: Sendable {
     ///
     /// Base layers below other layers give no time, because they may not have been pulled.
     private func fillTimes(_ history: inout [ImageConfig.History]) throws {
-        let timed = (layers.count > baseLayerCount ? baseLayerCount : 0)..<layers.count
+        let timed = (times.count > baseLayerCount ? baseLayerCount : 0)..<times.count
         var layer = 0
         for index in history.indices where history[index].emptyLayer != true {
             if history[index].created == nil, timed.contains(layer) {
-                history[index].created = try layers[layer].time()
+                history[index].created = try time(ofLayer: layer)
             }
             layer += 1
         }

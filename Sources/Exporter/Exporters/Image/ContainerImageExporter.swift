@@ -30,10 +30,15 @@ struct ContainerImageExporter: Exporter {
 
     func export(_ input: ExportInput, in context: ExportContext) async throws -> [String: String] {
         try await context.host.packing(input.chains, context.progress) {
-            let writer = context.imageWriter()
-            return try await writer.exportImage(input) {
-                try await writer.save($0, to: $1, for: context.build, context.host.savedImages)
+            let (response, sizes) = try await DeltaExport.running(
+                input, in: context, kind: type, with: context.imageWriter()
+            ) { writer in
+                try await writer.exportImage(input) {
+                    try await writer.save(
+                        $0, to: writer.delta?.restricting($1) ?? $1, for: context.build, context.host.savedImages)
+                }
             }
+            return response.merging(sizes) { own, _ in own }
         }
     }
 }

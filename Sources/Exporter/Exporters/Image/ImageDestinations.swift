@@ -17,7 +17,7 @@ package struct ImageDestinations: Sendable {
     private(set) var pushed: [Reference] = []
     private(set) var saved: [SavedName] = []
     let isByDigest: Bool
-    let saving: ExportInput.Saving
+    var saving: ExportInput.Saving
 
     /// Whether the export saves an image.
     package var saves: Bool { !saved.isEmpty }

@@ -9,6 +9,7 @@ package import Registry
 internal import Snapshots
 internal import Synchronization
 internal import Telemetry
+internal import Transfer
 
 /// Assembles images on a node that holds their layers, for the `image`, `oci` and `docker` exporters.
 ///
@@ -18,8 +19,10 @@ package struct ImageWriter: Sendable {
     /// The attributes that all image exporters support.
     static let attributes: Set = [
         "name", "oci-mediatypes", "oci-artifact", "attestation-inline", "source-date-epoch", "compression",
-        "compression-level", "force-compression", "rewrite-timestamp", "prefer-nondist-layers",
+        "compression-level", "force-compression", "rewrite-timestamp", "prefer-nondist-layers", DeltaExport.attribute,
     ]
+    /// Docker's classic image store refuses more layers (dockerd 20.10 and 28.5).
+    static let dockerLayersMax = 125
 
     let loader: ImageLoader
     let registry: RegistryClient
@@ -30,6 +33,7 @@ package struct ImageWriter: Sendable {
     /// Only they can give access to a stored copy.
     let lazySources: [Digest: [BlobAccess]]
     let progress: OperationContext.Progress
+    var delta: DeltaExport?
     private let verified = VerifiedBlobs()
 
     var content: ContentStore { loader.content }
@@ -108,14 +112,24 @@ package struct ImageWriter: Sendable {
         let rewritesTimes = try input.flag("rewrite-timestamp", default: false)
         let base = item.baseConfig.flatMap { try? JSONDecoder().decode(ImageConfig.self, from: Data($0)) }
         let diffIDs = base?.rootfs.diffIDs ?? []
-        let layers = try await Span.around("export layers") {
-            try await packer.pack(item.chain, epoch: rewritesTimes ? epoch : nil, base: diffIDs)
+        let latest = rewritesTimes ? epoch : nil
+        let (layers, appended) = try await Span.around("export layers") { () -> ([Blob], DeltaExport.Layers?) in
+            let appended = try await delta?.layers(of: item, epoch: latest, base: diffIDs, packer, self)
+            if let appended { return (appended.blobs, appended) }
+            return (try await packer.pack(item.chain, epoch: latest, base: diffIDs), nil)
         }
         progress(.done("exporting layers"))
-        let patch = ConfigPatch(
-            platform: item.platform, layers: layers.map { ConfigPatch.Layer(diffID: $0.diffID, created: $0.created) },
+        if layers.count > Self.dockerLayersMax {
+            progress(
+                .done(
+                    "warning: Docker's classic image store refuses more than \(Self.dockerLayersMax) layers, and this "
+                        + "image has \(layers.count); combine some steps"))
+        }
+        var patch = ConfigPatch(
+            platform: item.platform, times: try item.chain.layers.map(packer.created), diffIDs: layers.map(\.diffID),
             baseLayerCount: diffIDs.count, epoch: epoch.map { Timestamp(seconds: $0).rfc3339 },
             baseHistory: base?.history ?? [], inlineCache: input.inlineCache(for: item))
+        (patch.deltaStart, patch.lastComment) = (appended?.files == nil ? nil : appended?.baseCount, appended?.comment)
         let patched = try patch.apply(to: item.config)
         let oci = packer.usesOCITypes
         let config = try store(
@@ -131,7 +145,8 @@ package struct ImageWriter: Sendable {
         manifest.platform = item.platform
         let origins = Dictionary(layers.map { ($0.descriptor.digest, $0.origins) }) { first, _ in first }
         let part = AssembledImage.Part(
-            manifest: manifest, config: config, layers: blobs, diffIDs: layers.map(\.diffID), origins: origins)
+            manifest: manifest, config: config, layers: blobs, diffIDs: layers.map(\.diffID), origins: origins,
+            delta: appended)
         return (part, patched.created)
     }
 
@@ -212,12 +227,17 @@ package struct ImageWriter: Sendable {
             var predicate = try content.read(draft.predicate.digest)
             if draft.isCoreSBOM, draft.predicateType == StatementDraft.spdx {
                 guard !item.chain.isLazy else { throw LazyLayerError() }
+                let tree = try part.delta?.files.map(MergedTree.init) ?? loader.snapshots.tree(of: item.chain)
                 let layers = SBOMLayers(
-                    tree: try loader.snapshots.tree(of: item.chain), chain: item.chain, blobs: part.layers)
+                    tree: tree, layers: part.delta?.files?.map(\.id) ?? item.chain.layers.map(\.id), blobs: part.layers)
                 predicate = layers.added(to: predicate)
             }
             if draft.predicateType.hasPrefix(StatementDraft.provenance) {
-                predicate = ProvenanceLayers(chain: item.chain, blobs: part.layers).added(to: predicate)
+                let ofSteps = part.layers.prefix(part.delta?.files == nil ? .max : part.delta?.baseCount ?? 0)
+                predicate = ProvenanceLayers(
+                    chain: item.chain, blobs: Array(ofSteps), previousImage: part.delta?.previous
+                )
+                .added(to: predicate)
             }
             let bytes = draft.statement(predicate, about: named).compact
             statements.append(

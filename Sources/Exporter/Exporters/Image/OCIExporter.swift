@@ -27,15 +27,21 @@ struct OCIExporter: Exporter {
     func export(_ input: ExportInput, in context: ExportContext) async throws -> [String: String] {
         let client = try context.client()
         let writer = context.imageWriter()
+        var sizes: [String: String] = [:]
         let isArchive = try input.flag("tar", default: true)
 
         func assemble(askingDocker: Bool) async throws -> (image: AssembledImage, omitted: Set<Digest>) {
-            try await context.host.packing(input.chains, context.progress) {
-                let image = try await writer.assemble(input, kind: type)
-                let omitted = askingDocker ? await Self.layersInDocker(of: image, client, exporter: context.index) : []
-                try await writer.requireAll(image, omitting: omitted)
-                return (image, omitted)
+            let (made, response) = try await context.host.packing(input.chains, context.progress) {
+                try await DeltaExport.running(input, in: context, kind: type, with: writer) { writer in
+                    let image = try await writer.assemble(input, kind: type)
+                    let omitted =
+                        askingDocker ? await Self.layersInDocker(of: image, client, exporter: context.index) : []
+                    try await writer.requireAll(image, omitting: omitted)
+                    return (image, omitted)
+                }
             }
+            sizes = response
+            return made
         }
 
         func send(_ image: AssembledImage, omitting omitted: Set<Digest>) async throws {
@@ -54,7 +60,7 @@ struct OCIExporter: Exporter {
             (image, omitted) = try await assemble(askingDocker: false)
             try await send(image, omitting: omitted)
         }
-        return image.response.merging(input.responseMetadata) { own, _ in own }
+        return image.response.merging(input.responseMetadata) { own, _ in own }.merging(sizes) { own, _ in own }
     }
 
     /// Returns the blobs that the client's Docker engine does not need; none if the client does not answer.

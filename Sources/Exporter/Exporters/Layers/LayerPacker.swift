@@ -13,7 +13,9 @@ package struct LayerPacker: Sendable {
     /// The annotation of layers whose timestamps were clamped to an epoch (util/converter in BuildKit v0.33).
     static let epochAnnotation = "buildkit/rewritten-timestamp"
     /// The attributes of an exporter that `packAhead` reads.
-    package static let attributes = ["compression", "compression-level", "rewrite-timestamp", "source-date-epoch"]
+    package static let attributes = [
+        "compression", "compression-level", "rewrite-timestamp", "source-date-epoch", DeltaExport.attribute,
+    ]
 
     /// The blobs that are being made, and the number of exports that need each of them.
     private static let running = KeyedLock<String>()
@@ -51,27 +53,46 @@ package struct LayerPacker: Sendable {
                 created: try created(layer))
         }
         guard !layer.isLazy else { throw LazyLayerError() }
-        // BuildKit converts the archive of a pulled layer, which keeps its attributes.
-        let attributes: PackedAttributes = layer.blob == nil ? .capabilities : .all
-        var made = try await blob(of: layer.id, epoch, attributes, inBackground: false)
-        made.blob = normalized(made.blob)
-        if let epoch {
-            made.blob.annotations = (made.blob.annotations ?? [:]).merging([Self.epochAnnotation: "\(epoch)"]) { $1 }
-        }
-        try await packed(made.blob)
-        return ImageWriter.Blob(descriptor: made.blob, diffID: made.diffID, origins: [], created: try created(layer))
+        let made = try await blob(of: layer.id, epoch, Self.attributes(of: layer), inBackground: false)
+        let blob = described(made.blob, epoch: epoch)
+        try await packed(blob)
+        return ImageWriter.Blob(descriptor: blob, diffID: made.diffID, origins: [], created: try created(layer))
     }
+
+    /// Returns the blob of a new layer whose files all belong to pinned layers, and whose times are already clamped.
+    func pack(_ files: LayerManifest, epoch: Int64?) async throws -> ImageWriter.Blob {
+        let snapshots = loader.snapshots
+        let layer = try await BlockingThread.run { try DerivedSnapshots(in: snapshots).build(files.entries) }
+        let made = try await blob(of: layer.id, nil, .all, inBackground: false)
+        return blob(kept: made.blob, diffID: made.diffID, epoch: epoch, origins: [])
+    }
+
+    /// Describes an existing blob as if this export had packed it.
+    func blob(kept blob: Descriptor, diffID: Digest, epoch: Int64?, origins: [BlobOrigin]) -> ImageWriter.Blob {
+        let plain = Descriptor(mediaType: compression.mediaType(oci: true), digest: blob.digest, size: blob.size)
+        return ImageWriter.Blob(
+            descriptor: described(plain, epoch: epoch), diffID: diffID, origins: origins, created: nil)
+    }
+
+    private func described(_ blob: Descriptor, epoch: Int64?) -> Descriptor {
+        var blob = normalized(blob)
+        if let epoch { blob.annotations = (blob.annotations ?? [:]).merging([Self.epochAnnotation: "\(epoch)"]) { $1 } }
+        return blob
+    }
+
+    /// BuildKit converts the archive of a pulled layer, which keeps its attributes.
+    static func attributes(of layer: LayerDescriptor) -> PackedAttributes { layer.blob == nil ? .capabilities : .all }
 
     /// Stores the blob of a step's layer for an export with these attributes, at a low priority until that waits for it.
     ///
-    /// It does nothing if the blob depends on an epoch that only the frontend's result will have.
+    /// It does nothing if the blob depends on an epoch that only the frontend's result will have, or for a delta export.
     ///
     /// - Throws: the errors that the export would have.
     package static func packAhead(_ layer: Digest, attributes: [String: String], loader: ImageLoader) async throws {
-        let rewritesTimes = try ExportInput(items: [], metadata: [:], attributes: attributes).flag(
-            "rewrite-timestamp", default: false)
+        let input = ExportInput(items: [], metadata: [:], attributes: attributes)
+        let rewritesTimes = try input.flag("rewrite-timestamp", default: false)
         let epoch = rewritesTimes ? attributes["source-date-epoch"].flatMap { Int64($0) } : nil
-        guard epoch != nil || !rewritesTimes else { return }
+        guard epoch != nil || !rewritesTimes, !input.isDelta else { return }
         let packer = LayerPacker(
             loader: loader, compression: try LayerCompression(attributes: attributes), isForced: false,
             usesOCITypes: true)
@@ -167,7 +188,7 @@ package struct LayerPacker: Sendable {
     /// Returns a layer's creation time, which is the same on every node.
     ///
     /// It is the time of the layer's step if that is recorded, and otherwise the time of its newest file.
-    private func created(_ layer: LayerDescriptor) throws -> String? {
+    func created(_ layer: LayerDescriptor) throws -> String? {
         if let created = layer.created { return Timestamp(unixNanoseconds: created).rfc3339 }
         guard !layer.isLazy else { return nil }
         var newest = FileTime()

@@ -235,7 +235,7 @@ package enum OptionRules {
         (.source, .harmless, "git.sig.ignoresignedtag"),
         (.source, .bounded(.egress), "git.fullurl git.bundle"),
 
-        (.exporter, .bounded(.egress), "name push push-by-digest registry.insecure"),
+        (.exporter, .bounded(.egress), "name push push-by-digest registry.insecure delta"),
         (.exporter, .bounded(.disk), "save compression compression-level force-compression rewrite-timestamp"),
         (.exporter, .harmless, "oci-mediatypes oci-artifact attestation-inline prefer-nondist-layers tar"),
         (.exporter, .harmless, "source-date-epoch attestation-prefix platform-split mode annotation*"),

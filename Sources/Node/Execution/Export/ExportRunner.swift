@@ -1,3 +1,4 @@
+internal import CacheMap
 package import ClusterCache
 package import ClusterModel
 package import Exporters
@@ -34,15 +35,16 @@ package struct ExportRunner: ExportHost {
     /// The directory for temporary mount points and attestation files.
     let workDirectory: String
     package let savedImages: SavedImageClient
+    package let fileLists: (any FileListStore)?
     /// See `ImageWriter.lazySources`.
     package var lazySources: [Digest: [BlobAccess]] = [:]
 
     package init(
         loader: ImageLoader, registry: RegistryClient, fetcher: LayerFetcher, workDirectory: String,
-        savedImages: SavedImageClient = SavedImageClient()
+        savedImages: SavedImageClient = SavedImageClient(), fileLists: (any FileListStore)? = nil
     ) {
         (self.loader, self.registry, self.fetcher) = (loader, registry, fetcher)
-        (self.workDirectory, self.savedImages) = (workDirectory, savedImages)
+        (self.workDirectory, self.savedImages, self.fileLists) = (workDirectory, savedImages, fileLists)
     }
 
     /// Fetches the layers that are missing here, runs the exporter, and returns its response.
@@ -87,6 +89,10 @@ package struct ExportRunner: ExportHost {
             loader: loader, registry: registry, credentials: SessionCredentials(session, of: build),
             blobFetcher: { [fetcher] in try await fetcher.blobs.fetchFromPeers($0) }, lazySources: lazySources,
             progress: progress)
+    }
+
+    package func origins(merging encoded: [[UInt8]]) throws -> [UInt8] {
+        Lineage(merging: try encoded.map { try Lineage(decoding: $0) }).origins.encoded
     }
 
     package func filesystemWriter(progress: @escaping OperationContext.Progress) -> FilesystemWriter {

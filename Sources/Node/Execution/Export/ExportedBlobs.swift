@@ -22,7 +22,7 @@ struct ExportedBlobs {
     init?(of request: ExportRunner.Request, in bucket: (any CacheBucket)?, loader: ImageLoader) {
         let attributes = request.input.attributes
         guard let bucket, request.exporter.type == .image, (try? ImageDestinations(request.input).saves) == false,
-            attributes["compression-level"] == nil, attributes["rewrite-timestamp"] == nil,
+            attributes["compression-level"] == nil, attributes["rewrite-timestamp"] == nil, !request.input.isDelta,
             let algorithm = LayerCompression.Algorithm(rawValue: attributes["compression"] ?? "gzip")
         else { return nil }
         (self.bucket, self.loader, self.request, compression) = (bucket, loader, request, LayerCompression(algorithm))

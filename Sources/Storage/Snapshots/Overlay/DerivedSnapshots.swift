@@ -1,6 +1,6 @@
 package import ClusterModel
 internal import OCI
-internal import Transfer
+package import Transfer
 
 /// Derives snapshots from local layers: merges, diffs, and stacks that overlayfs accepts.
 package struct DerivedSnapshots: Sendable {
@@ -116,7 +116,7 @@ package struct DerivedSnapshots: Sendable {
     }
 
     /// Creates a layer whose files all belong to pinned layers.
-    func build(_ entries: [LayerEntry]) throws -> LayerDescriptor {
+    package func build(_ entries: [LayerEntry]) throws -> LayerDescriptor {
         let manifest = try layerManifest(entries)
         guard !store.contains(manifest.id) else { return manifest.layerDescriptor }
         let staged = try StagedLayer(in: store)

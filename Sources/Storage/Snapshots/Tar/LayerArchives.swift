@@ -10,7 +10,7 @@ internal import Transfer
 
 /// Imports and exports layers as OCI layer archives.
 package struct LayerArchives: Sendable {
-    private let store: SnapshotStore
+    let store: SnapshotStore
 
     package init(of store: SnapshotStore) { self.store = store }
 
@@ -117,11 +117,7 @@ package struct LayerArchives: Sendable {
             hasher.update(bytes)
             try sink(bytes)
         }
-        for var entry in ArchiveListing.order(of: manifest) {
-            if let latest { entry.modified = min(entry.modified, FileTime(seconds: latest)) }
-            if attributes == .capabilities {
-                entry.attributes.removeAll { !$0.name.elementsEqual("security.capability".utf8) }
-            }
+        for entry in ArchiveListing.order(of: manifest).map({ $0.archived(latest: latest, attributes) }) {
             for member in ArchiveListing.members(of: entry) {
                 try TarWriter.header(member).withUnsafeBytes { try write($0) }
                 headerWritten(member)
