@@ -8,12 +8,12 @@ Needs root, docker, dockerd, buildx, buildkitd, docker-registry, skopeo, curl, t
 import argparse
 import contextlib
 import datetime
+import json
 import os
 import shlex
 import shutil
 import signal
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
@@ -87,20 +87,17 @@ class Bench(images.Bench):
         (self.context / "requirements.txt").write_text(requirements.read_text())
         (self.context / "commit").write_text(requirements.name)
         output = f"type=image,name={name},push=true,rewrite-timestamp=true" + [",delta=true", ""][side]
-        before, began, log = images.loopback_bytes(), None, ""
-        with subprocess.Popen([
-            self.options.buildx, "build", "--builder", f"side{side}", "--progress", "plain", "--provenance=false",
-            "--build-arg", "SOURCE_DATE_EPOCH=1", "--build-context", f"wheels={row}/wheels", "--output", output, self.context,
-        ], stderr=subprocess.PIPE, text=True) as build:
-            for line in build.stderr:
-                log += line
-                began = began or (time.monotonic() if "exporting to image" in line else None)
-        if build.returncode:
-            sys.exit(f"bench: the build failed:\n{log[-2000:]}")
+        before = images.loopback_bytes()
+        log = run(self.options.buildx, "build", "--builder", f"side{side}", "--progress", "rawjson", "--provenance=false",
+                  "--build-arg", "SOURCE_DATE_EPOCH=1", "--build-context", f"wheels={row}/wheels", "--output", output,
+                  self.context).stderr
+        vertices = [vertex for line in log.splitlines() for vertex in json.loads(line).get("vertexes", [])]
+        began = max(datetime.datetime.fromisoformat(vertex["completed"]).timestamp() for vertex in vertices
+                    if "COPY commit" in vertex["name"] and vertex.get("completed"))
         pushed = images.loopback_bytes()
         run("docker", "pull", name)
         found = images.output("docker", "run", "--rm", "--network", "none", name, "sh", "-c", "cat /commit; ls /env")
-        seconds, pulled = time.monotonic() - began, images.loopback_bytes()
+        seconds, pulled = time.time() - began, images.loopback_bytes()
         if not found.startswith(requirements.name.encode()) or found.count(b".dist-info") != len(requirements.read_text().split()):
             sys.exit(f"bench: {name} does not have the packages of {requirements}")
         layers = images.manifest_of(f"http://{REGISTRY}/v2/{row.name}{side}", "latest")["layers"]

@@ -65,13 +65,21 @@ def unpacked(layout):
         for directory, folders, names in os.walk(f"{folder}/root"):
             for path in (Path(directory, name) for name in folders + names):
                 status, name = path.lstat(), str(path.relative_to(folder))
+                if status.st_ino in inodes:
+                    facts[name] = inodes[status.st_ino]
+                    facts[name][-1].add(name)
+                    continue
                 content = (hashlib.md5(path.read_bytes()).hexdigest() if stat.S_ISREG(status.st_mode)
                            else os.readlink(path) if path.is_symlink() else None)
                 attributes = {key: os.getxattr(path, key, follow_symlinks=False) for key in os.listxattr(path, follow_symlinks=False)}
-                inodes.setdefault(status.st_ino, set()).add(name)
-                facts[name] = (status.st_mode, status.st_uid, status.st_gid, status.st_mtime_ns, content, attributes,
-                               inodes[status.st_ino])
-    config = json.loads(run("skopeo", "inspect", "--config", f"oci:{layout}:latest").stdout)
+                facts[name] = inodes[status.st_ino] = (
+                    status.st_mode, status.st_uid, status.st_gid, status.st_mtime_ns, content, attributes, {name})
+
+    def read(descriptor):
+        return json.loads((layout / "blobs" / descriptor["digest"].replace(":", "/")).read_text())
+
+    manifests = json.loads((layout / "index.json").read_text())["manifests"]
+    config = read(read(next(entry for entry in manifests if entry.get("annotations")))["config"])
     if len(config.pop("rootfs")["diff_ids"]) != sum(not entry.get("empty_layer") for entry in config.pop("history")):
         sys.exit(f"the history of {layout.name} does not match its layers")
     return {**facts, "the configuration": config}
@@ -98,7 +106,7 @@ def check(seed, base, options, work):
         log = run(*options.build, "--build-arg", "SOURCE_DATE_EPOCH=1000", work / "context",
                   "--output", f"type=image,name={name}:latest,push=true,delta=true{flags}",
                   "--output", f"type=image,name={name}:ordinary,push=true{flags}").stderr
-        if version and "exporting all layers" in log and "too much differs" not in log:
+        if version and "exporting all layers" in log and "worth keeping" not in log:
             sys.exit(f"seed {seed}, version {version}: the previous image was refused:\n{log}")
         kept += "exporting all layers" not in log
         for tag in ["latest", "ordinary"]:

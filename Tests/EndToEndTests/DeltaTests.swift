@@ -95,6 +95,8 @@ extension EndToEnd {
                 try await sandbox.push("FROM base\nRUN echo >/new", as: sandbox.base + ":new")
                 #expect(
                     try await push("7", sandbox, from: sandbox.base + ":new").log.contains("base image has changed"))
+                // Now the base is the first layers of the previous one.
+                #expect(try await push("8", sandbox).log.contains("base image has changed"))
             }
         }
 
@@ -107,9 +109,9 @@ extension EndToEnd {
                         "only in their times; add rewrite-timestamp"))
                 #expect(
                     try await push("3", sandbox, flags: "--cache-to type=inline").log.contains("an inline cache needs"))
-                let zstd = "delta=true,rewrite-timestamp=true,compression=zstd"
+                let zstd = "delta=true,rewrite-timestamp=true,compression=zstd,force-compression=true"
                 let context = try sandbox.workspace.context("")
-                for (version, expected) in [("4", "another compression"), ("5", "reused")] {
+                for (version, expected) in [("4", "delta: "), ("5", "reused")] {
                     try Data(Self.dockerfile(from: sandbox.base, version).utf8).write(
                         to: URL(filePath: context + "/Dockerfile"))
                     let output = "-o type=image,name=\(sandbox.registry.host)/app,push=true,\(zstd)"
@@ -118,6 +120,9 @@ extension EndToEnd {
                     #expect(
                         log.contains(expected) && log.contains("exporting all layers") == (version == "4"), "\(log)")
                 }
+
+                let refused = try await sandbox.start("docker buildx build -o type=image,delta=no .", in: context).end()
+                #expect(refused.errors.contains("invalid exporter attribute delta=no"), "\(refused.errors)")
 
                 _ = try await push("6", sandbox)
                 let large = "find \(sandbox.registry.directory) -name data -size +100k -size -900k -delete"
@@ -151,7 +156,7 @@ extension EndToEnd {
                     let common = [
                         "--secret", "id=s,src=\(context)/secret", "--build-arg", "SOURCE_DATE_EPOCH=1", "-o", output,
                     ]
-                    let log = try await node.mustBuild(context, base: sandbox.cluster.base, common + flags).errors
+                    let log = try await node.command(["build", "--progress", "plain", context] + common + flags).errors
                     let listed = try await node.command(["image", "ls", "--format", "json"]).output
                     return (
                         log,
@@ -163,7 +168,9 @@ extension EndToEnd {
                 let plain = Self.dockerfile(from: sandbox.base, "2")
                 _ = try await save(plain.replacing("RUN", with: "RUN --mount=type=secret,id=s cp /run/secrets/s /;"))
                 let second = try await save(plain)
-                #expect(second.isSecret && !second.log.contains("exporting all layers"), "\(second.log)")
+                #expect(
+                    second.isSecret && second.log.contains("reused") && !second.log.contains("all layers"),
+                    "\(second.log)")
                 #expect(try await !save(plain, ["--no-cache"]).isSecret)
             }
         }

@@ -21,7 +21,7 @@ extension DeltaExport {
         /// The previous image with its digest, if any of its layers is kept.
         var previous: String?
         /// The comment of a last history entry.
-        var comment: String?
+        var comment: String
     }
 
     /// The number of Python's bytecode files that are checked, at even distances.
@@ -45,11 +45,13 @@ extension DeltaExport {
             }
         }
         if let epoch { checkBytecode(in: chain.dropFirst(baseCount), epoch: epoch, snapshots) }
-        var layers = Layers(blobs: [], baseCount: baseCount)
-        if input.revocations > 0 { layers.comment = Self.revocationsComment + "\(input.revocations)" }
+        let baseBlobs = try await packer.pack(LayerChain(Array(chain.prefix(baseCount))), epoch: nil, base: [])
+        var layers = Layers(blobs: baseBlobs, baseCount: baseCount, comment: comment(baseCount: baseCount))
         var (kept, lists, added) = ([ImageWriter.Blob](), wanted, [LayerManifest]?.none)
         do {
-            if let (plan, image, previous) = try await plan(item, baseCount, wanted, epoch: epoch, packer, writer) {
+            if let (plan, image, previous) = try await plan(
+                item, baseBlobs.map(\.diffID), wanted, epoch: epoch, packer, writer)
+            {
                 kept = image.layers.dropFirst(baseCount).prefix(plan.keptCount).map {
                     packer.blob(kept: $0.blob, diffID: $0.diffID, epoch: epoch, origins: image.origins)
                 }
@@ -75,8 +77,7 @@ extension DeltaExport {
             new = try await packer.pack(
                 LayerChain(Array(chain.dropFirst(baseCount + kept.count))), epoch: epoch, base: [])
         }
-        layers.blobs =
-            try await packer.pack(LayerChain(Array(chain.prefix(baseCount))), epoch: nil, base: []) + kept + new
+        layers.blobs += kept + new
         // A layer from a remote cache may keep the archive of another builder.
         let isOwn = chain.dropFirst(baseCount).map { $0.blob == nil || epoch != nil }
         let known = zip(kept + new, lists).enumerated().filter {
@@ -92,7 +93,8 @@ extension DeltaExport {
 
     /// Returns nil if the export starts a new chain, and throws if it cannot use the previous image.
     private func plan(
-        _ item: ExportInput.Item, _ baseCount: Int, _ wanted: [LayerManifest], epoch: Int64?, _ packer: LayerPacker,
+        _ item: ExportInput.Item, _ baseDiffIDs: [Digest], _ wanted: [LayerManifest], epoch: Int64?,
+        _ packer: LayerPacker,
         _ writer: ImageWriter
     ) async throws -> (DeltaPlan, ImageLayers, previous: [LayerManifest])? {
         if let obstacle { throw obstacle }
@@ -110,9 +112,9 @@ extension DeltaExport {
             return nil
         }
         guard !input.ignoresCache else { return startNewChain(because: "of --no-cache") }
-        let base = Array(item.chain.layers.prefix(baseCount))
+        let (base, baseCount) = (item.chain.layers.prefix(baseDiffIDs.count), baseDiffIDs.count)
         let image = try await openPrevious(for: item.platform, writer)
-        if let reason = reasonForNewChain(image, base: base) { return startNewChain(because: reason) }
+        if let reason = reasonForNewChain(image, base: baseDiffIDs) { return startNewChain(because: reason) }
         guard !item.chain.isLazy else { throw LazyLayerError() }
         let previous = try await files(of: image, above: baseCount, wantedBytes: DeltaPlan.size(wanted), packer)
         let plan = try await BlockingThread.run { [snapshots = writer.loader.snapshots] in
@@ -125,7 +127,7 @@ extension DeltaExport {
                         ? "add rewrite-timestamp=true and --build-arg SOURCE_DATE_EPOCH=1"
                         : "use the same SOURCE_DATE_EPOCH in every build, not the time of the commit"))
         }
-        guard plan.keptCount > 0 else { return startNewChain(because: "too much differs from the previous image") }
+        guard plan.keptCount > 0 else { return startNewChain(because: "no previous layer is worth keeping") }
         try await checkPresence(
             of: image.layers.dropFirst(baseCount).prefix(plan.keptCount).map(\.blob), in: image, writer)
         return (plan, image, previous)
@@ -143,7 +145,8 @@ extension DeltaExport {
                 else { continue }
                 return warn(
                     "Python will compile \(files[index].displayPath) again at each start, because the time of its "
-                        + "source changes; add `ARG SOURCE_DATE_EPOCH` before the step that makes it")
+                        + "source changes; add `ARG SOURCE_DATE_EPOCH` to its stage, and let the installer or "
+                        + "`python -m compileall -f` compile it, not an import")
             }
         }
     }

@@ -11,8 +11,6 @@ internal import Transfer
 
 /// Reading the previous image, which is untrusted.
 extension DeltaExport {
-    /// Starts the comment of a history entry with the `ExportInput.revocations` that an image has observed.
-    static let revocationsComment = "peerbuild.delta revocations="
     /// An archive is at most this many times as large as `DeltaPlan.size` counts it, even with only empty files.
     private static let archiveFactor: Int64 = 16
 
@@ -37,20 +35,26 @@ extension DeltaExport {
                     try repository(name, writer), in: context.build.scope, platform, writer.loader)
             } catch {
                 try Task.checkCancellation()
-                failure = failure ?? Obstacle("found no previous image \(name) for \(platform): \(error)")
+                failure = failure ?? Obstacle("found no previous image for \(platform): \(error)")
             }
         }
         throw failure ?? Obstacle("this export pushes no tag; name the previous image, as in delta=REGISTRY/NAME:TAG")
     }
 
+    /// Returns the comment of an image's last history entry: its number of base layers, and the newest revocation before it.
+    func comment(baseCount: Int) -> String { "peerbuild.delta base=\(baseCount) revocations=\(input.revocations)" }
+
     /// Returns why an image must not be continued although nothing is wrong with it.
-    func reasonForNewChain(_ image: ImageLayers, base: [LayerDescriptor]) -> String? {
-        let comment = image.config.history?.last?.comment ?? ""
-        let observed =
-            comment.hasPrefix(Self.revocationsComment) ? Int64(comment.dropFirst(Self.revocationsComment.count)) : 0
-        if observed ?? 0 < input.revocations { return "results were revoked since the previous image" }
-        return image.layers.map(\.diffID).starts(with: base.map(\.diffID)) { $0 == $1 }
-            ? nil : "the base image has changed"
+    func reasonForNewChain(_ image: ImageLayers, base: [Digest]) -> String? {
+        let noted = image.config.history?.last?.comment?.wholeMatch(of: /peerbuild\.delta base=(\d+) revocations=(\d+)/)
+        if noted.flatMap({ Int64($0.2) }) ?? 0 < input.revocations {
+            return "results were revoked since the previous image"
+        }
+        // The new base may be the first layers of the old one. An ordinary export marks the others if it changes their times.
+        let baseCount =
+            noted.flatMap { Int($0.1) }
+            ?? image.layers.firstIndex { $0.blob.annotations?[LayerPacker.epochAnnotation] != nil }
+        return image.layers.prefix(baseCount ?? base.count).map(\.diffID) == base ? nil : "the base image has changed"
     }
 
     /// Returns the verified file lists of an image's layers above the base.

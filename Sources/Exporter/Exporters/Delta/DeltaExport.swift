@@ -40,9 +40,10 @@ final class DeltaExport: Sendable {
     /// Returns nil if the export has no such attribute, or it is false.
     private init?(_ input: ExportInput, _ context: ExportContext, kind: ExporterType, obstacle: Obstacle?) throws {
         guard input.isDelta, let text = input.attributes[Self.attribute] else { return nil }
-        named = text.isEmpty || GoBool.parse(text) != nil ? nil : try? Reference(parsing: text)
-        guard named != nil || text.isEmpty || GoBool.parse(text) != nil else {
-            throw ExportError.attribute(Self.attribute, text, "use true, false or the name of an image")
+        // A word such as `no` or `latest` is no image at Docker Hub, and an empty value may be an unset variable.
+        named = text.contains("/") ? try? Reference(parsing: text) : nil
+        guard named != nil || GoBool.parse(text) != nil else {
+            throw ExportError.attribute(Self.attribute, text, "use true, false or a name such as REGISTRY/NAME:TAG")
         }
         destinations = kind == .image ? try ImageDestinations(input) : nil
         (self.input, self.context, self.obstacle) = (input, context, obstacle)
