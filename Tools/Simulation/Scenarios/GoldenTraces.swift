@@ -15,7 +15,7 @@ package enum GoldenTraces {
         "scenario 2": 0x471E_ECFE_C40D_9556,
         "script 3": 0xB1D8_403C_EC66_210B,
         "rotations 3": 0xAAF3_5DF6_96EF_A672,
-        "script 4": 0x9696_2862_D3CD_EABF,
+        "script 4": 0x941F_FC76_44F0_0DBD,
         "cachemap 5": 0xAA6E_A9A8_7774_F50C,
     ]
 
