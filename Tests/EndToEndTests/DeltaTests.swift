@@ -151,7 +151,8 @@ extension EndToEnd {
             try await ProxySandbox.with(["a"]) { sandbox in
                 let node = try sandbox.cluster["a"]
                 func save(_ dockerfile: String, _ flags: [String] = []) async throws -> (log: String, isSecret: Bool) {
-                    let context = try sandbox.workspace.context(dockerfile, ["secret": "marker"])
+                    let context = try sandbox.workspace.context(
+                        dockerfile, ["secret": "marker", "large": String(repeating: "x", count: 100_000)])
                     let output = "type=image,name=app,save=true,delta=true,rewrite-timestamp=true"
                     let common = [
                         "--secret", "id=s,src=\(context)/secret", "--build-arg", "SOURCE_DATE_EPOCH=1", "-o", output,
@@ -165,8 +166,9 @@ extension EndToEnd {
                         }
                     )
                 }
-                let plain = Self.dockerfile(from: sandbox.base, "2")
-                _ = try await save(plain.replacing("RUN", with: "RUN --mount=type=secret,id=s cp /run/secrets/s /;"))
+                let plain = "FROM scratch\nCOPY large /\n"
+                let stage = "FROM \(sandbox.base)\nRUN --mount=type=secret,id=s cp /run/secrets/s /\n"
+                _ = try await save(stage + "FROM scratch\nCOPY --from=0 /s /\nCOPY large /\n")
                 let second = try await save(plain)
                 #expect(
                     second.isSecret && second.log.contains("reused") && !second.log.contains("all layers"),
