@@ -55,6 +55,20 @@ import Transfer
         #expect(pushed.dropFirst().reduce(0, +) < pushed[0] * 39 / 6, "\(pushed)")
     }
 
+    @Test(arguments: [true, false])
+    func `equal files that become hard links, or stop being them, are written again`(isLinked: Bool) throws {
+        let file = LayerEntry.Kind.file(size: 1, content: ChunkedContent(whole: Digest.of([1])))
+        func layer(isLinked: Bool) throws -> LayerManifest {
+            let pair = [("a", file), ("b", isLinked ? .hardlink(target: Array("a".utf8)) : file)]
+            return try LayerManifest(
+                entries: Self.layer(Self.packages).entries
+                    + pair.map { LayerEntry(path: Array($0.utf8), mode: 0o644, kind: $1) })
+        }
+        let wanted = try layer(isLinked: isLinked)
+        let plan = try DeltaPlan(base: [], previous: [layer(isLinked: !isLinked)], wanted: [wanted])
+        #expect(plan.keptCount == 1 && plan.added.flatMap(\.entries) == Array(wanted.entries.prefix(2)))
+    }
+
     @Test func `a change that is taken back needs no layer`() throws {
         var image: [LayerManifest] = []
         for packages in [Self.packages, Self.packages.merging(["package1": (10, 1)]) { $1 }] {

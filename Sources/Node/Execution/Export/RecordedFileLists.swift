@@ -10,7 +10,7 @@ internal import Solver
 internal import Tasks
 package import Transfer
 
-/// Stores each file list as a cache record, whose layer has one file that is named by the list's digest.
+/// Stores each file list as a cache record, whose layer has the list as its only file.
 ///
 /// So lists are found, replicated, uploaded to the bucket and evicted like the results of steps.
 package struct RecordedFileLists: FileListStore {
