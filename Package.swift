@@ -245,8 +245,8 @@ let package = Package(
         target(
             "Dashboard", in: "Sources/Services",
             [
-                "Admission", "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "DashboardAssets", "DashboardModel",
-                "Gossip", "HTTPServing", "Interfaces", "OCI", "Tasks", protobuf,
+                "Admission", "Cluster", "ClusterModel", "DashboardAssets", "DashboardModel", "Gossip", "HTTPServing",
+                "Interfaces", "OCI", "Tasks", protobuf,
             ]),
         target("DashboardModel", in: "Sources/Services", ["ClusterModel", "Interfaces", "OCI"]),
         target(
@@ -259,7 +259,7 @@ let package = Package(
             "Login", in: "Sources/Services",
             [
                 "Authorization", "Cluster", "ClusterKeys", "ClusterModel", "GoFormats", "Gossip", "HTTP", "HTTPServing",
-                "Interfaces", "Signatures", "Sodium", "Tasks", logging, protobuf,
+                "Interfaces", "OCI", "Signatures", "Sodium", "Tasks", logging, protobuf,
             ]),
         target(
             "SavedImages", in: "Sources/Services",

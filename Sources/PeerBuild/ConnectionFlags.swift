@@ -6,42 +6,103 @@ internal import Interfaces
 internal import Rootless
 
 /// The flags that select a node and configure TLS for the connection.
+///
+/// Flags override variables, which override the context.
 struct ConnectionFlags: ParsableArguments {
-    @Option(
-        name: [.customLong("addr"), .customShort("H")],
-        help: ArgumentHelp(
+    static let contextVariable = "PEERBUILD_CONTEXT"
+    static var addressNames: NameSpecification { [.customLong("addr"), .customShort("H")] }
+    static var addressHelp: ArgumentHelp {
+        ArgumentHelp(
             "Node to connect to: unix:///PATH or tcp://HOST:PORT; a comma-separated list is tried in order "
-                + "(default: $PEERBUILD_HOST, $BUILDKIT_HOST or the local socket)",
-            valueName: "address"))
-    var address: String?
+                + "(default: $PEERBUILD_HOST, $BUILDKIT_HOST, the context's or the local socket)",
+            valueName: "address")
+    }
+
+    @Option(name: addressNames, help: addressHelp) var address: String?
+
+    @Option(
+        name: .customLong("context"),
+        help: ArgumentHelp("Saved cluster to use (default: $\(contextVariable) or the current one)", valueName: "name"))
+    var contextName: String?
 
     @OptionGroup var tlsFlags: TLSFlags
 
-    /// The addresses to try, and whether the user chose them.
-    struct Choice: Hashable {
+    /// The addresses to try, and how to connect.
+    struct Choice {
         let addresses: [APIAddress]
+        /// Whether the user chose the addresses, so that no embedded node may stand in.
         let isExplicit: Bool
-    }
+        var tlsFlags: TLSFlags
+        /// The context that gave the addresses or the certificate.
+        var context: ClientContext?
 
-    /// Returns the addresses from `--addr`, `PEERBUILD_HOST` or `BUILDKIT_HOST`, or else the user's and the system's
-    /// sockets.
-    func choice(environment: [String: String]) throws(APIAddressError) -> Choice {
-        for text in [address, environment["PEERBUILD_HOST"], environment["BUILDKIT_HOST"]] {
-            guard let text, !text.isEmpty else { continue }
-            return Choice(addresses: try APIAddress.list(text), isExplicit: true)
+        var tls: NodeConnection.TLS? { tlsFlags.tls }
+
+        /// Runs `body`, and names the context if its nodes are unreachable.
+        func explaining<Result>(_ body: () async throws -> Result) async throws -> Result {
+            do { return try await body() } catch var error as UnreachableError {
+                error.remedy = context.map {
+                    "check the cluster of the context \($0.name), or select the local node with "
+                        + "`peerbuild context use default`"
+                }
+                throw error
+            }
         }
-        let own = UserDirectories.current.map { [APIAddress.unix(path: $0.socket)] } ?? []
-        return Choice(addresses: own + [.standard], isExplicit: false)
+
+        /// Renews the context's certificate if it is in use and that is due.
+        func renew(environment: [String: String]) async throws {
+            guard let context, context.certificate == tlsFlags.certificate else { return }
+            let store = ContextStore(environment: environment)
+            try await SignInClient.renewIfDue((try? store.read(context.name)) ?? context, in: store)
+        }
     }
 
-    var tls: NodeConnection.TLS? { tlsFlags.tls }
+    /// These flags for a command that is about this machine, and so uses only a context that `--context` names.
+    var local: ConnectionFlags {
+        var flags = self
+        flags.contextName = contextName ?? ClientContext.defaultName
+        return flags
+    }
+
+    /// Returns the addresses of the flags, the variables or the context, or else the user's and the system's sockets.
+    func choice(environment: [String: String]) throws -> Choice {
+        let variables = environment.filter { !$0.value.isEmpty }
+        let store = ContextStore(environment: environment)
+        let named = try (contextName ?? variables[Self.contextVariable]).map { try store.read($0) }
+        let isNamed = (named ?? nil) != nil
+        let given = [
+            address, contextName != nil && isNamed ? nil : variables["PEERBUILD_HOST"],
+            isNamed ? nil : variables["BUILDKIT_HOST"],
+        ].compactMap(\.self).first { !$0.isEmpty }
+        var addresses = try given.map(APIAddress.list)
+        var context = named ?? nil
+        if named == nil {
+            // Another address may be that of another cluster, which has no TLS or must not get this certificate.
+            context = addresses == nil ? try store.read(store.current) : try? store.read(store.current)
+            if addresses?.allSatisfy({ context?.addresses.contains($0.description) == true }) == false { context = nil }
+        }
+        addresses = try addresses ?? context.map { try APIAddress.list($0.addresses.joined(separator: ",")) }
+        let own = UserDirectories.current.map { [APIAddress.unix(path: $0.socket)] } ?? []
+        return Choice(
+            addresses: addresses ?? own + [.standard], isExplicit: addresses != nil,
+            tlsFlags: try tlsFlags.completed(by: variables, context), context: context)
+    }
+
+    /// Like `choice`, for a command that connects now.
+    func resolve(environment: [String: String] = ProcessInfo.processInfo.environment) async throws -> Choice {
+        let choice = try choice(environment: environment)
+        try await choice.renew(environment: environment)
+        return choice
+    }
 
     /// Runs `body` with a connection to the first node that answers.
     func withNode<Result: Sendable>(
         _ body: @Sendable (NodeConnection) async throws -> Result
     ) async throws -> Result {
-        let choice = try choice(environment: ProcessInfo.processInfo.environment)
-        return try await NodeConnection.with(anyOf: choice.addresses, tls: tls, body)
+        let choice = try await resolve()
+        return try await choice.explaining {
+            try await NodeConnection.with(anyOf: choice.addresses, tls: choice.tls, body)
+        }
     }
 
     /// Makes one call for the command `name` at the first node that answers.
@@ -77,18 +138,43 @@ struct ConnectionFlags: ParsableArguments {
 }
 
 /// The flags for mutual TLS.
+///
+/// Their variables have `CLIENT` in their names, because a node's pod has the others, with the server's certificate.
 struct TLSFlags: ParsableArguments {
-    @Option(name: .customLong("tlscacert"), help: "Trust only node certificates signed by this CA")
+    static let authorityVariable = "PEERBUILD_CLIENT_TLSCACERT"
+
+    @Option(
+        name: .customLong("tlscacert"),
+        help: "Trust only node certificates signed by this CA (default: $\(authorityVariable))")
     var authority: String?
 
-    @Option(name: .customLong("tlscert"), help: "Path to the TLS client certificate")
+    @Option(
+        name: .customLong("tlscert"), help: "Path to the TLS client certificate (default: $PEERBUILD_CLIENT_TLSCERT)")
     var certificate: String?
 
-    @Option(name: .customLong("tlskey"), help: "Path to the TLS client key")
+    @Option(name: .customLong("tlskey"), help: "Path to the TLS client key (default: $PEERBUILD_CLIENT_TLSKEY)")
     var key: String?
 
-    @Option(name: .customLong("tlsservername"), help: "Name in the node's certificate (default: the host in --addr)")
+    @Option(
+        name: .customLong("tlsservername"),
+        help: "Name in the node's certificate (default: $PEERBUILD_CLIENT_TLSSERVERNAME or the host in --addr)")
     var serverName: String?
+
+    /// Returns the flags with the values of the variables, and then of the context, for those that are missing.
+    fileprivate func completed(by variables: [String: String], _ context: ClientContext?) throws -> TLSFlags {
+        var flags = self
+        flags.authority = authority ?? variables[Self.authorityVariable] ?? context?.authority
+        flags.serverName = serverName ?? variables["PEERBUILD_CLIENT_TLSSERVERNAME"] ?? context?.serverName
+        let pairs = [
+            (certificate, key), (variables["PEERBUILD_CLIENT_TLSCERT"], variables["PEERBUILD_CLIENT_TLSKEY"]),
+            (context?.certificate, context?.key),
+        ]
+        (flags.certificate, flags.key) = pairs.first { $0 != nil || $1 != nil } ?? (nil, nil)
+        guard (flags.certificate == nil) == (flags.key == nil) else {
+            throw CommandError(usage: "$PEERBUILD_CLIENT_TLSCERT and $PEERBUILD_CLIENT_TLSKEY must be set together")
+        }
+        return flags
+    }
 
     var tls: NodeConnection.TLS? {
         guard authority != nil || certificate != nil || key != nil else { return nil }

@@ -19,7 +19,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
             Get started:
               peerbuild build -o out .   Build ./Dockerfile, even without a running node
               peerbuild node             Run a node for peerbuild, buildx and buildctl
-              peerbuild status           Show the nodes of the cluster
+              peerbuild login ADDRESS    Use your team's cluster
             """,
         version: version,
         groupedSubcommands: [
@@ -35,7 +35,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
                 subcommands: [
                     InitCommand.self, NodeCommand.self, StatusCommand.self, TopCommand.self, DashboardCommand.self,
                     DrainCommand.self, CordonCommand.self, UncordonCommand.self, LeaveCommand.self, KeygenCommand.self,
-                    KeysCommand.self, CertCommand.self, LoginCommand.self, WhoAmICommand.self,
+                    KeysCommand.self, CertCommand.self, LoginCommand.self, ContextCommand.self, WhoAmICommand.self,
                 ]),
             CommandGroup(
                 name: "Cache",
@@ -54,7 +54,10 @@ struct PeerBuildCommand: AsyncParsableCommand {
             if CommandLine.arguments.dropFirst().first == "help", let text = hint.unknownCommand {
                 throw ValidationError(text)
             }
-            try await parseAndRun(arguments)
+            if let text = ShortHelp.text(for: Array(CommandLine.arguments.dropFirst())) {
+                return Terminal.printResult(text)
+            }
+            try await parseAndRun(arguments.map { $0 == ShortHelp.fullFlag ? "--help" : $0 })
         } catch {
             terminate(with: error)
         }

@@ -6,13 +6,13 @@ struct UsageHint {
     private static let synonyms = [
         "ps": "status", "ls": "status", "info": "status", "nodes": "status", "members": "status", "run": "node",
         "start": "node", "serve": "node", "daemon": "node", "join": "node", "logs": "attach", "stop": "leave",
-        "kill": "cancel", "df": "du", "gc": "prune", "buildx": "build", "images": "image",
+        "kill": "cancel", "df": "du", "gc": "prune", "buildx": "build", "images": "image", "logout": "context",
     ]
 
     /// The deepest subcommand that the arguments select, its path, and the remaining arguments.
-    private var command: any ParsableCommand.Type
-    private var path: String
-    private var rest: ArraySlice<String>
+    private(set) var command: any ParsableCommand.Type
+    private(set) var path: String
+    private(set) var rest: ArraySlice<String>
 
     /// `arguments` do not include the program name.
     init(_ arguments: [String], of root: any ParsableCommand.Type) {
@@ -35,7 +35,7 @@ struct UsageHint {
         guard !names.isEmpty, let word = rest.first, !word.hasPrefix("-"), word != "help" else { return nil }
         let meant = Self.synonyms[word].flatMap { names.contains($0) ? $0 : nil } ?? Self.nearest(to: word, in: names)
         return "`\(word)` is not a command of `\(path)`" + (meant.map { "; did you mean `\(path) \($0)`?" } ?? "")
-            + "\n`\(path) --help` lists the commands."
+            + "\n`\(path) \(ShortHelp.fullFlag)` lists the commands."
     }
 
     /// Improves the parser's error message.

@@ -40,7 +40,6 @@ private final class StoredCount: Sendable {
                     #expect(try store.record(for: requested) == record(1, layers: layers))
                 }
             }
-            #expect(try [1, 2, 3].map { try store.cost(of: key($0)) } == [1.5, 1.5, nil])
         }
     }
 

@@ -35,7 +35,8 @@ struct AccessRuleTests {
             #expect(undecided == [])
         }
         let scoped: Set = [
-            "/metrics", "/live/events", "/live/builds", "/live/build", "/live/why", "/live/log", "/live/images",
+            "/metrics", "/live/events", "/live/builds", "/live/build", "/live/why", "/live/explain", "/live/log",
+            "/live/images",
         ]
         let unscoped: Set = ["/api/v1/load"]
         #expect(AccessRules.dashboardPaths.union(AccessRules.metricsPaths) == scoped.union(unscoped))

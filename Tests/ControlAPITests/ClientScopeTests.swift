@@ -151,7 +151,7 @@ struct ClientScopeTests {
             #expect(try await Self.records(clients.other).isEmpty)
             #expect(clients.audit.denials.isEmpty)
             let record = try #require(try await Self.records(clients.main).first)
-            #expect(record.exporterResponse == ["peerbuild.identity": "main", "peerbuild.scope": "shop/main"])
+            #expect(["identity", "scope"].map { record.exporterResponse["peerbuild." + $0] } == ["main", "shop/main"])
 
             let log = Containerd_Services_Content_V1_InfoRequest.with { $0.digest = record.logs.digest }
             _ = try await Content(wrapping: clients.main.client).info(log)

@@ -82,6 +82,7 @@ final class RecordingBuild: BuildHandle {
     }
 
     var timelineText: [UInt8]? { nil }
+    var report: BuildReport { BuildReport(reference: "", coordinator: "") }
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement] { [:] }
     func recordInputs() -> RecordedInputs? { nil }
     func finishDryRun(_ outcome: Result<BuildResult, any Error>) async throws -> DryRunReport {

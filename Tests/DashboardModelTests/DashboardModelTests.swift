@@ -32,7 +32,7 @@ internal import Testing
         #expect(keys(table.changes(since: cursor), BuildViewer(scopes[3])) == ["b/3"])
     }
 
-    @Test func `a scoped viewer gets the members and their health, but no savings or transfers`() throws {
+    @Test func `a scoped viewer gets the members and their health, but no transfers`() throws {
         let changes = ItemTable.Changes(["m/1", "n", "d", "t/1", "b/root"].map { ItemLine($0).bytes })
         let seen = changes.lines(for: BuildViewer(try #require(CacheScope("shop"))))
         #expect(seen.map { String(decoding: $0, as: UTF8.self) } == ["m/1\t{}", "n\t{}"])
@@ -49,25 +49,6 @@ internal import Testing
             (["context": "http://buildkit-session/abc", "target": "test"], "", "test"), ([:], "", "app:1"),
         ]
         for row in rows { #expect(BuildName.of(row.attributes, directory: row.directory, image: "app:1") == row.name) }
-    }
-
-    @Test func `separate builders pull a base image once each, also after a restart`() {
-        let image = [Digest.of([1]): Int64(300), Digest.of([2]): 50]
-        var (nodes, pulled) = ([SeparateBuilder(), SeparateBuilder(), SeparateBuilder()], Int64(0))
-        for build in 0..<12 {
-            pulled += nodes[build % 3].use(blobs: image)
-            nodes[build % 3] = SeparateBuilder(text: nodes[build % 3].text + "1 1 0 0 0 -350\n")
-        }
-        #expect(pulled == 3 * 350)
-        #expect(HourlySavings(text: nodes[0].text + "1 1 0 0 0 -350\n").text == "1 1 0 0 0 -350\n")
-    }
-
-    @Test func `a separate builder forgets the least recently used digests`() {
-        var builder = SeparateBuilder()
-        let digests = (0..<2 * SeparateBuilder.digestsMax).map { Digest.of(Array("\($0)".utf8)) }
-        for digest in digests { _ = builder.use(digest) }
-        let isNew = [digests[digests.count - 1], digests[0]].map { builder.use($0) }
-        #expect(isNew == [false, true])
     }
 
     @Test(arguments: UInt64(0)..<8) func `a reader's table converges after any number of changes`(seed: UInt64) {
@@ -148,15 +129,9 @@ internal import Testing
         #expect(table.bytes == 0)
     }
 
-    @Test func `only one day of savings and the most recent pulls are kept`() {
-        var (savings, pulls, counts) = (HourlySavings(), RecentPulls(), HourlySavings.Counts())
-        counts.saved = 3
-        for half in Int64(0)..<7 * 48 {
-            savings.add(counts, at: half * 1_800_000_000_000)
-            for part in Int64(0)..<2 { pulls.add(5, from: PeerID(rawValue: 1), at: half * 1_800_000_000_000 + part) }
-        }
-        #expect(savings.text == (143...167).map { "\($0) 0 0 6 0 0\n" }.joined())
-        #expect(HourlySavings(text: savings.text) == savings)
-        #expect(pulls.pulls.map(\.bytes) == Array(repeating: 10, count: RecentPulls.pullsMax))
+    @Test func `only the most recent pulls are kept`() {
+        var pulls = RecentPulls()
+        for number in 1...100 { pulls.add(1, from: PeerID(rawValue: UInt64(number)), at: 0) }
+        #expect(pulls.pulls.map(\.number) == Array(101 - RecentPulls.pullsMax...100))
     }
 }

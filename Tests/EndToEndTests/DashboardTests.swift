@@ -14,7 +14,8 @@ extension EndToEnd {
         }
 
         /// Starts a cluster in one new network namespace, and runs a script there with the workspace and the executable.
-        private static func run(
+        @discardableResult
+        static func run(
             _ name: String, _ arguments: [String] = [], on flags: KeyValuePairs<String, [String]>,
             in workspace: Workspace
         ) async throws -> [TestNode] {
@@ -61,7 +62,7 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 _ = try await BaseImage.make(in: workspace)
                 let flags = ["--network-mode", "none"]
-                _ = try await Self.run(
+                try await Self.run(
                     "compare_numbers.py", [Self.buildx ?? ""], on: ["a": flags, "b": flags, "c": flags], in: workspace)
             }
         }

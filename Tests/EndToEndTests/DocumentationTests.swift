@@ -27,7 +27,7 @@ extension EndToEnd {
                 sleep 0.05
             done
             touch before.sh after.sh
-            env -i HOME="$PWD" PATH="$PWD/bin:$PATH" PEERBUILD_CONFIG="$PWD/mirror.toml" \
+            env -i HOME="$PWD" PATH="$PWD/bin:$PATH" PEERBUILD_CONFIG="$PWD/mirror.toml" REPOSITORY="$4" \
                 bash -ec 'trap "jobs -pr | xargs -r kill || true; wait" EXIT
                     . ./before.sh; . ~/tutorial.sh; . ~/after.sh' 2>&1
             """#
@@ -55,16 +55,36 @@ extension EndToEnd {
             }
         }
 
-        /// Runs a page, checks its `text` blocks, and returns its output.
+        @Test func `the README's quick start is followed by a cluster of which its machine is a member`() async throws {
+            try await withWorkspace { workspace in
+                try workspace.write(InstallSandbox.machines, to: "before.sh")
+                try workspace.write(InstallSandbox.checks, to: "after.sh")
+                let start = try MarkdownPage("README.md").blocks.filter {
+                    $0.text.contains(/apt install|docker buildx/)
+                }
+                let cluster = try MarkdownPage("docs/how-to/deploy/install.md").blocks.filter {
+                    $0.text.contains("peerbuild init")
+                }
+                let output = try await follow(start + cluster, in: workspace)
+                #expect(output.contains("all checks passed"), "\(output)")
+            }
+        }
+
         private func follow(_ name: String, in workspace: Workspace) async throws -> String {
-            let blocks = try MarkdownPage("docs/\(name).md").blocks
+            try await follow(try MarkdownPage("docs/\(name).md").blocks, in: workspace)
+        }
+
+        /// Runs the blocks of a page, checks its `text` blocks, and returns its output.
+        private func follow(
+            _ blocks: [(language: String, text: String)], in workspace: Workspace
+        ) async throws -> String {
             let script = blocks.filter { $0.language == "sh" }.map { $0.text + "echo \(Self.separator)\n" }
             try workspace.write(script.joined(), to: "tutorial.sh")
             _ = try await BaseImage.make(in: workspace)
             let programs = [try TestNode.binary(), try #require(buildx)].map { URL(filePath: $0).absoluteURL.path }
             // `timeout` signals the whole process group, so the nodes stop too.
             let shell = ["timeout", "120", "unshare", "--net", "--mount", "--uts", "bash", "-c", Self.sandbox, "bash"]
-            let result = try await workspace.run(shell + [workspace.path] + programs, within: 150)
+            let result = try await workspace.run(shell + [workspace.path] + programs + [repository], within: 150)
             try #require(result.status == 0, "\(result.output)\n\(result.errors)")
 
             var outputs = result.output.components(separatedBy: Self.separator + "\n")[...]

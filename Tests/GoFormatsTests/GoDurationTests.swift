@@ -19,6 +19,11 @@ struct GoDurationTests {
         #expect(GoDuration.parse(text) == seconds.map { Duration.seconds($0) })
     }
 
+    @Test func `settings may have days, which a Dockerfile's durations cannot, as in Go`() {
+        #expect(["7d", "1d12h", "0.5d"].map(GoDuration.parse) == [168, 36, 12].map { .seconds($0 * 3_600) })
+        #expect(GoDuration.nanoseconds("7d") == nil && GoDuration.parse("d") == nil)
+    }
+
     @Test(arguments: [
         ("0", "0s"), ("30s", "30s"), ("5m", "5m0s"), ("1h30m", "1h30m0s"), ("1500ms", "1.5s"), ("10us", "10µs"),
     ])

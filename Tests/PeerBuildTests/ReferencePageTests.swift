@@ -16,7 +16,7 @@ internal import Testing
         let introduction = """
             # CLI reference
 
-            This page contains the `--help` output of every command. For the environment variables and file keys of
+            This page contains the `--help-all` output of every command. For the environment variables and file keys of
             `peerbuild node`, see the [configuration reference](configuration.md).
 
             Results go to standard output. Progress, warnings and logs go to standard error. Tables fit `$COLUMNS` or the
@@ -31,7 +31,9 @@ internal import Testing
             | \(ExitStatus.unreachable) | No node is reachable |
             | \(ExitStatus.cancelled) | Cancelled |
             """
-        try compare([introduction] + sections(of: PeerBuildCommand.self, path: "peerbuild"), with: "cli.md")
+        let connection = ["## Connection options", "```text\n\(Self.connectionOptions)\n```"]
+        try compare(
+            [introduction] + connection + sections(of: PeerBuildCommand.self, path: "peerbuild"), with: "cli.md")
     }
 
     @Test func `the configuration reference matches the declared settings`() throws {
@@ -47,7 +49,7 @@ internal import Testing
               `~/.config/peerbuild/peerbuild.toml`. It is TOML, and an existing `buildkitd.toml` works. The key
               `cluster.join` is `join` in the table `[cluster]`. `debug = true` and `trace = true` set the log level.
             - **Lists**: repeat the flag, separate the values of an environment variable with commas, or use a TOML array.
-            - **Durations**: Go's syntax, such as `90s` or `1h30m`. A number without a unit is seconds.
+            - **Durations**: Go's syntax, such as `90s` or `1h30m`, and days, such as `7d`. A number without a unit is seconds.
             - **Sizes**: as in BuildKit, every unit is a power of 1024, so `20GB` and `20GiB` are equal.
             """
         ]
@@ -77,8 +79,15 @@ internal import Testing
         try compare(blocks, with: "configuration.md")
     }
 
+    /// The help of `ConnectionFlags`, which the page has only once.
+    private static var connectionOptions: String {
+        ConnectionFlags.helpMessage(columns: 110).components(separatedBy: "OPTIONS:\n")[1]
+            .components(separatedBy: "\n  -h, --help")[0]
+    }
+
     private func sections(of command: any ParsableCommand.Type, path: String) -> [String] {
         let help = PeerBuildCommand.helpMessage(for: command, columns: 110).trimmingCharacters(in: .newlines)
+            .replacing(Self.connectionOptions, with: "  (connection options)")
         return ["## " + path, "```text\n\(help)\n```"]
             + command.configuration.subcommands.flatMap {
                 sections(of: $0, path: path + " " + ($0.configuration.commandName ?? ""))

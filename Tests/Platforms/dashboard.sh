@@ -71,9 +71,32 @@ open_through_ingress() {
     on client python3 -B "$repository/Tools/Browser/through_ingress.py" "$link" "$logs"
     grep -F /live/events "$logs/kube-traefik.log"
     if grep -F pbd1_ "$logs/kube-traefik.log"; then fail "the token is in the access log"; fi
+    sign_in_through_ingress
+}
+
+# Runs a provider as sso.example, with the test registry's certificate, and has a member of the team shop use a browser.
+sign_in_through_ingress() {
+    local own foreign home=$work/hosts/client/home
+    mkdir "$work/sso"
+    cp "$work/registry.crt" "$work/sso/cert.pem"
+    cp "$work/registry.key" "$work/sso/key.pem"
+    start_client sso 6
+    daemon sso python3 -B "$repository/Tools/Browser/provider.py" provider https://sso.example "$work/sso" https://builds.example/
+    await 60 "the provider" on network curl -fs https://sso.example/.well-known/openid-configuration
+    python3 -B -c 'import sys; sys.path.insert(0, sys.argv[1]); import provider; print(provider.SECRET)' \
+        "$repository/Tools/Browser" >"$home/client-secret"
+    follow client secure/sign-in "On Kubernetes"
+    await 120 "five members" has_pods 5
+    own=$(team_build client shop docs | grep -om 1 'https://builds.example/#b/.*' || true)
+    foreign=$(team_build bank bank base | grep -om 1 'https://builds.example/#b/.*' || true)
+
+    start_client laptop 5
+    on laptop sh -c 'echo "$0 builds.example" >>/etc/hosts' "$(host_address kube)"
+    on laptop sh -c '! command -v peerbuild'
+    on laptop python3 -B "$repository/Tools/Browser/person.py" "$own" "$foreign" sso.example examples/hello "$logs"
 }
 
 test_kubernetes_dashboard() {
     ensure_kubernetes
-    scenario "Kubernetes: a team opens its dashboard through an Ingress" open_through_ingress
+    scenario "Kubernetes: a team opens its dashboard through an Ingress, and a person signs in" open_through_ingress
 }

@@ -3,7 +3,7 @@
 service_address=tcp://peerbuild.peerbuild.svc:1234
 
 # Runs a block of the page on connecting, with the Service in place of its nodes.
-follow_connect() { # HOST HEADING
+follow_connect() { # HOST HEADING [NUMBER]
     follow "$1" deploy/kubernetes "Connect buildx" 1
     on "$1" sh -ec 'mkdir client; cd peerbuild-client; cp ca.crt ../client/ca.pem; cp tls.crt ../client/cert.pem
         cp tls.key ../client/key.pem'
@@ -12,7 +12,7 @@ follow_connect() { # HOST HEADING
             on "$1" bash -exc "$(sed -E "s|tcp://build-1[^ ]*[ ,]tcp://build-2.example:1234|$service_address|
                 s|^peerbuild|$peerbuild|; /buildx build/d" <<<"$2")"
         }
-        follow "$1" build/connect "$2" 1
+        follow "$1" build/connect "$2" "${3:-1}"
     )
 }
 
@@ -38,7 +38,7 @@ roll_and_delete_under_load() {
     trap "touch '$load/stop'" EXIT
     for number in 1 2 3 4; do
         start_client "load-$number" "4$number"
-        follow_connect "load-$number" "Connect buildx, buildctl or peerbuild"
+        follow_connect "load-$number" "Connect buildx, buildctl or peerbuild" 2
         load_client "load-$number" &
         clients+=($!)
     done
@@ -97,7 +97,7 @@ compose_through_deletion() {
     local load build
     failover_load
     on desktop rm -r client
-    follow_connect desktop "Connect buildx, buildctl or peerbuild"
+    follow_connect desktop "Connect buildx, buildctl or peerbuild" 2
     echo 'services: {app: {image: app, build: {context: context, target: step, args: {NAME: compose}}}}' >"$load/compose.yaml"
     on desktop timeout 300 docker compose --progress plain --file "$load/compose.yaml" --project-name p build >"$load/log" 2>&1 &
     build=$!

@@ -27,7 +27,7 @@ find_buildx() {
 # A name server, a web server, and a registry that serves registry.example and Docker Hub's name.
 start_network() {
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 2 -subj /CN=registry.example \
-        -addext subjectAltName=DNS:registry.example,DNS:registry-1.docker.io \
+        -addext subjectAltName=DNS:registry.example,DNS:registry-1.docker.io,DNS:sso.example \
         -keyout "$work/registry.key" -out "$work/registry.crt"
     start_host network 1
     cat >"$work/registry.yml" <<END
@@ -38,7 +38,8 @@ http: {addr: "$subnet.1:443", tls: {certificate: "$work/registry.crt", key: "$wo
 END
     daemon network docker-registry serve "$work/registry.yml"
     daemon network dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --local=/#/ \
-        --host-record="registry.example,registry-1.docker.io,www.example,$subnet.1" --host-record="peerbuild.example,$subnet.33"
+        --host-record="registry.example,registry-1.docker.io,www.example,$subnet.1" --host-record="peerbuild.example,$subnet.33" \
+        --host-record="sso.example,$subnet.6"
     on network sh -c 'echo reachable >index.html'
     daemon network busybox httpd -f -p 80
     await 60 "the registry" on network curl -fs https://registry.example/v2/

@@ -19,7 +19,7 @@ TIMEOUT = 90
 class Browser:
     """A browser with one tab. `errors` collects the page's exceptions and Content Security Policy violations."""
 
-    def __init__(self, host="127.0.0.1"):
+    def __init__(self, *hosts):
         self.directory = tempfile.mkdtemp(prefix="peerbuild-browser-")
         theirs_in, self.writer = os.pipe()
         self.reader, theirs_out = os.pipe()
@@ -28,11 +28,12 @@ class Browser:
             for number, pipe in enumerate([fcntl.fcntl(end, fcntl.F_DUPFD, 10) for end in (theirs_in, theirs_out)], 3):
                 os.dup2(pipe, number)
 
-        # Chromium's sandbox does not work as root. DNS is disabled so that the browser only connects to `host`.
+        # Chromium's sandbox does not work as root. DNS is disabled so that the browser only connects to `hosts`.
+        allowed = ", ".join(f"EXCLUDE {host}" for host in hosts or ["127.0.0.1"])
         self.process = subprocess.Popen(
             ["chromium", "--headless", "--no-sandbox", "--disable-gpu", "--remote-debugging-pipe", "--no-first-run",
              "--disable-background-networking", "--disable-component-update", "--disable-dev-shm-usage", "--no-proxy-server",
-             f"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE {host}", "--hide-scrollbars",
+             f"--host-resolver-rules=MAP * ~NOTFOUND, {allowed}", "--hide-scrollbars",
              f"--user-data-dir={self.directory}", "about:blank"],
             preexec_fn=pass_pipes, close_fds=False, start_new_session=True, stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env={**os.environ, "HOME": self.directory})

@@ -75,15 +75,15 @@ with Browser() as page:
     page.until(lambda: page.texts("#builds .chip") == 6 * ["shop (api)"], "six builds")
     page.see("#builds a:first-child", f"{total} of {total} steps · {cached} cached")
 
-    # Separate builders would have run each step three times instead of once, and pulled the layer as often.
-    layer = max(entry.stat().st_size for entry in os.scandir("base/blobs/sha256"))
-    page.until(lambda: page.texts("#saved b")[0] == "4", "four saved steps")
-    saved = page.value("import('./model.js').then(({model}) => [...model.sources.values()].flatMap(source => source.hours ?? [])"
-                       ".reduce((sum, hour) => sum + hour.registry, 0))")
-    print("layer:", layer, "not pulled:", saved)
-    # The cluster has also pulled the manifest and the configuration.
-    assert 2 * layer - 5000 < saved <= 2 * layer
+    # The first build ran all steps, and the others none.
+    reports = [peerbuild("b", "explain", record["ref"].split("/")[-1])[0] for record in listed]
+    hits, misses = (sum(report.get(name, 0) for report in reports) for name in ("cached", "executed"))
+    assert hits == sum(record["cached_steps"] for record in listed) and misses >= 2, (hits, misses)
+    page.see("#statistics .tile", f"{round(100 * hits / (hits + misses))} %of the steps were cache hits")
+    page.see("#statistics .tile", "0 %of the builds failed")
+    page.see("#misses", "RUN echo one >/oneshop (api): the history has no similar earlier build")
 
     page.click("#builds a")
     page.see("#build-head .tile", f"{cached} of {total}steps cached")
+    page.see("#build-head .hint", f"0 executed · {cached} cached")
     page.until(lambda: len(page.texts("#timeline .row")) == total, "a row for each step")

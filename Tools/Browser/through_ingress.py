@@ -7,7 +7,7 @@ from browser import Browser
 
 link, directory = sys.argv[1:]
 
-with Browser(host=urllib.parse.urlsplit(link).hostname) as page:
+with Browser(urllib.parse.urlsplit(link).hostname) as page:
     # The controller has its default certificate.
     page.call("Security.setIgnoreCertificateErrors", ignore=True)
     page.open(link.split("#")[0])

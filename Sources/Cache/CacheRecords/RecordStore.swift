@@ -267,17 +267,6 @@ package final class RecordStore: Sendable {
         return try decode(row)
     }
 
-    /// Returns the cost in seconds of the record of a key or alias, without decoding its outputs.
-    package func cost(of key: CacheKey) throws(RecordStoreError) -> Double? {
-        let rows = try rows(
-            """
-            SELECT cost FROM records WHERE key = ?1
-            UNION ALL SELECT cost FROM records WHERE key = (SELECT key FROM aliases WHERE alias = ?1) LIMIT 1
-            """, [key.value])
-        guard case .real(let cost)? = rows.first?.first else { return nil }
-        return cost
-    }
-
     /// Returns the cache map entries of all keys and aliases.
     package func mapEntries() throws(RecordStoreError) -> [MapEntry] {
         try rows(

@@ -50,15 +50,17 @@ package enum AccessRules {
 
     /// The path that exchanges an OIDC token for a certificate.
     package static let loginPath = "/api/v1/login"
+    /// The path of all steps of a person's sign-in.
+    package static let signInPath = "/api/v1/sign-in"
     /// The paths that need no client certificate, because Kubernetes probes and clients that log in have none.
     ///
     /// Their responses reveal nothing about builds.
-    package static let openPaths: Set<String> = ["/livez", "/readyz", loginPath]
+    package static let openPaths: Set<String> = ["/livez", "/readyz", loginPath, signInPath]
     /// The paths with totals, which show no build.
     package static let metricsPaths: Set<String> = ["/metrics", "/api/v1/load"]
     /// The paths with the dashboard's data, whose clients may have a dashboard token instead of a certificate.
     package static let dashboardPaths: Set<String> = [
-        "/live/events", "/live/builds", "/live/build", "/live/why", "/live/log", "/live/images",
+        "/live/events", "/live/builds", "/live/build", "/live/why", "/live/explain", "/live/log", "/live/images",
     ]
     /// The extensions of the dashboard's static files, which need no role: they have no data, and send the token.
     private static let assetExtensions = [".html", ".css", ".js", ".svg"]

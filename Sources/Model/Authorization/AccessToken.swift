@@ -18,6 +18,10 @@ package struct AccessToken: Sendable, Hashable {
     /// The name of the client that requested it, whose revocation also applies to the token.
     package let name: String
     package let scope: CacheScope
+    /// The further scopes of a sign-in.
+    package private(set) var otherScopes: [CacheScope] = []
+    /// The key of its `SignInRecord`; nil unless a person has signed in.
+    package private(set) var signIn: String?
     /// The only repositories that it is valid for; empty for all.
     package let repositories: [String]
     /// The Unix time after which it is refused.
@@ -47,23 +51,46 @@ package struct AccessToken: Sendable, Hashable {
         expiry = min(now + seconds, client.expiry)
     }
 
+    /// Creates the dashboard token of a sign-in, for all scopes that the person may see.
+    package init(for person: Person, signIn: SignInRecord) {
+        let scopes = person.visibleScopes
+        name = person.name
+        scope = scopes[0]
+        otherScopes = Array(scopes.dropFirst())
+        self.signIn = signIn.key
+        repositories = []
+        expiry = signIn.expiry
+    }
+
     /// The bytes that are signed: one field on each line, and last the name, which may contain anything.
+    ///
+    /// Version 0.2.0 cannot read the first line of a sign-in. It refuses the token, and so never ignores a sign-out.
     package var claims: [UInt8] {
-        Array("\(expiry)\n\(scope.path)\n\(repositories.joined(separator: " "))\n\(name)".utf8)
+        let first = (["\(expiry)"] + (signIn.map { [$0] + otherScopes.map(\.path) } ?? [])).joined(separator: " ")
+        return Array("\(first)\n\(scope.path)\n\(repositories.joined(separator: " "))\n\(name)".utf8)
     }
 
     /// Decodes `claims`, whose signature the caller must have verified.
     package init?(claims: [UInt8]) {
         let fields = claims.split(separator: UInt8(ascii: "\n"), maxSplits: 3, omittingEmptySubsequences: false)
             .map { String(decoding: $0, as: UTF8.self) }
-        guard fields.count == 4, let expiry = Int(fields[0]), let scope = CacheScope(fields[1]) else { return nil }
-        (name, self.scope, self.expiry) = (fields[3], scope, expiry)
+        let first = fields[0].split(separator: " ").map(String.init)
+        guard fields.count == 4, let expiry = Int(first.first ?? ""), let scope = CacheScope(fields[1]) else {
+            return nil
+        }
+        name = fields[3]
+        self.scope = scope
+        self.expiry = expiry
+        signIn = first.dropFirst().first
+        otherScopes = first.dropFirst(2).compactMap { CacheScope($0) }
         repositories = fields[2].split(separator: " ").map(String.init)
     }
 
     /// The identity of whoever presents it.
     package var identity: ClientIdentity {
-        ClientIdentity(name: name, role: .read, scope: scope, expiry: expiry)
+        var identity = ClientIdentity(name: name, role: .read, scope: scope, expiry: expiry)
+        identity.otherScopes = otherScopes
+        return identity
     }
 
     /// Decides a pull from a repository, or with nil for `/v2/` itself, at a Unix time.
@@ -78,7 +105,9 @@ package struct AccessToken: Sendable, Hashable {
     }
 
     /// Returns why it no longer opens the dashboard at a Unix time, or nil if it does.
-    package func dashboardDenial(at now: Int) -> String? { now <= expiry ? nil : "the dashboard link has expired" }
+    package func dashboardDenial(at now: Int) -> String? {
+        now <= expiry ? nil : "the \(signIn == nil ? "dashboard link" : "sign-in") has expired"
+    }
 
     private static func isRepository(_ text: String) -> Bool {
         (1...repositoryBytesMax).contains(text.utf8.count)

@@ -11,6 +11,8 @@ package struct ClientIdentity: Sendable, Hashable {
     package var role: Role
     /// The widest scope that it may build in.
     package var scope = CacheScope.root
+    /// The further scopes that it may see in the dashboard.
+    package var otherScopes: [CacheScope] = []
     /// The Unix time at which its certificate expires.
     package var expiry = Int.max
     /// The parameters of its certificate, if this version does not know all of them.

@@ -11,8 +11,20 @@ package struct LoginSettings: Sendable, Hashable {
     package var guestScope: CacheScope?
     /// The first rule that matches applies.
     package var rules: [LoginRule] = []
+    /// The URL of the provider that people sign in with; nil admits only tokens.
+    package var issuer: String?
+    package var clientID = defaultAudience
+    /// Nil for a public client.
+    package var clientSecretFile: String?
+    package var oauthScopes = ["openid", "profile", "email"]
+    package var sessionLifetime = Duration.seconds(12 * 3_600)
+    /// The addresses of the client API that a login tells its client.
+    package var addresses: [String] = []
 
     package init() {}
+
+    /// The rules for the people of `issuer`.
+    package var signInRules: [LoginRule] { rules.filter { $0.provider == .oidc && $0.issuer.url == issuer } }
 }
 
 /// A `[[login.rule]]` table, which maps the claims of an issuer's tokens to a role and a scope.

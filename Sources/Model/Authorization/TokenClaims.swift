@@ -30,11 +30,39 @@ package struct TokenClaims: Sendable {
         (self.keyType, self.issuer, self.expiry, self.start) = (keyType, issuer, expiry, start)
         keyID = header["kid"]?.string ?? ""
         audiences = payload["aud"].map { ($0.elements ?? [$0]).compactMap(\.string) } ?? []
+        add(payload)
+    }
+
+    /// Creates a person's claims for a renewal in which the provider has sent no ID token.
+    package init(issuer: String, subject: String) {
+        self.issuer = issuer
+        keyID = ""
+        keyType = ""
+        audiences = []
+        expiry = 0
+        start = 0
+        values["sub"] = subject
+    }
+
+    /// Adds the claims of a UserInfo response that the ID token lacks (OpenID Connect Core §5.3.2).
+    package mutating func add(userInfo: [UInt8]) throws(LoginError) {
+        guard let info = JSONValue(parsing: userInfo), let subject = info["sub"]?.string else {
+            throw .denied("the provider's UserInfo response is not JSON with a sub claim; turn off its signing")
+        }
+        guard subject.utf8.elementsEqual(values["sub"]?.utf8 ?? "".utf8) else {
+            throw .denied("the provider's UserInfo response is about another person than the ID token")
+        }
+        add(info)
+    }
+
+    private mutating func add(_ claims: JSONValue) {
+        let known = Set(values.keys).union(arrays.keys)
         var seen: Set<String> = []
-        var pending = payload.members
+        var pending = claims.members
         while let claim = pending.popLast() {
             guard claim.name.utf8.count <= Self.nameBytesMax else { continue }
             pending += claim.value.members.map { .init(claim.name + "." + $0.name, $0.value) }
+            guard !known.contains(claim.name) else { continue }
             // A name that two claims have, such as "a.b" and b in a, has no value.
             let isFirst = seen.insert(claim.name).inserted
             values[claim.name] = isFirst ? Self.text(of: claim.value) : nil
@@ -48,6 +76,18 @@ package struct TokenClaims: Sendable {
         case .integer, .boolean: value.text
         default: nil
         }
+    }
+
+    /// Checks an ID token (OpenID Connect Core §3.1.3.7) at a Unix time; `nonce` is nil for a renewal.
+    package func check(client: String, nonce: String?, at now: Int64) throws(LoginError) {
+        try check(audience: client, at: now)
+        guard values["azp"] ?? (audiences.count == 1 ? client : "") == client else {
+            throw .denied("the ID token has another authorized party (azp) than the audience \"\(client)\"")
+        }
+        guard nonce == nil || values["nonce"] == nonce else {
+            throw .denied("the ID token has the nonce of another sign-in; sign in again")
+        }
+        guard values["sub"]?.isEmpty == false else { throw .denied("the ID token has no sub claim") }
     }
 
     /// Checks that the token is meant for the audience and valid at a Unix time.

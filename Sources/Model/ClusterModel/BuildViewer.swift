@@ -4,14 +4,18 @@ package struct BuildViewer: Sendable {
     package static let unrestricted = BuildViewer(.root)
 
     package let scope: CacheScope
+    /// The further scopes of a person who has signed in to the dashboard.
+    package let otherScopes: [CacheScope]
     private let includesDescendants: Bool
     /// Records that the client named something that belongs to another scope or client.
     package let auditDenial: @Sendable () -> Void
 
     package init(
-        _ scope: CacheScope, includesDescendants: Bool = true, auditDenial: @escaping @Sendable () -> Void = {}
+        _ scope: CacheScope, otherScopes: [CacheScope] = [], includesDescendants: Bool = true,
+        auditDenial: @escaping @Sendable () -> Void = {}
     ) {
         self.scope = scope
+        self.otherScopes = otherScopes
         self.includesDescendants = includesDescendants
         self.auditDenial = auditDenial
     }
@@ -19,7 +23,9 @@ package struct BuildViewer: Sendable {
     package var seesAll: Bool { scope.isRoot && includesDescendants }
 
     /// Whether a list for the client includes the builds of a scope.
-    package func sees(_ other: CacheScope) -> Bool { includesDescendants ? scope.contains(other) : scope == other }
+    package func sees(_ other: CacheScope) -> Bool {
+        includesDescendants ? scope.contains(other) || otherScopes.contains { $0.contains(other) } : scope == other
+    }
 
     /// Like `sees`, for a build that the client has named; a denial is audited.
     package func mayAccess(_ other: CacheScope) -> Bool {

@@ -14,6 +14,8 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
     package static let devices = NodeCapabilities(rawValue: 1 << 1)
     /// The node has the key of a CA, and exchanges OIDC tokens for certificates.
     package static let login = NodeCapabilities(rawValue: 1 << 7)
+    /// The node's configuration files differ from those that it has started with.
+    package static let configurationChanged = NodeCapabilities(rawValue: 1 << 23)
     /// The node enforces egress lists, and has the recording proxy.
     package static let egressControl = NodeCapabilities(rawValue: 1 << 24)
     /// The node gives a step the writes to cache mounts that it depends on, which version 0.2.0 cannot tell.

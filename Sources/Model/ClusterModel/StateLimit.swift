@@ -10,6 +10,7 @@ package enum StateLimit: String, Sendable, CaseIterable {
     case cacheMountHolders = "cache-mount-holders"
     case buildRecords = "build-records"
     case revokedIdentities = "revoked-identities"
+    case signIns = "sign-ins"
     case members
 
     /// The most entries at one node, or in the bucket.
@@ -23,6 +24,7 @@ package enum StateLimit: String, Sendable, CaseIterable {
         case .cacheMountHolders: 8_192
         case .buildRecords: 5_000
         case .revokedIdentities: 1_200
+        case .signIns: 20_000
         case .members: 16_384
         }
     }
@@ -38,6 +40,7 @@ package enum StateLimit: String, Sendable, CaseIterable {
         case .cacheMountHolders: "the least recently written cache mounts are no longer found on other nodes"
         case .buildRecords: "the oldest build records are deleted before their time"
         case .revokedIdentities: "`peerbuild cert revoke` refuses further names; replace the CA"
+        case .signIns: "further sign-ins are refused; lower login.session-ttl"
         case .members: "the members that left first are forgotten"
         }
     }

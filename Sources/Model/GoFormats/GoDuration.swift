@@ -8,18 +8,18 @@ package enum GoDuration {
 
     /// Parses the value of a flag, build option or configuration key.
     ///
-    /// Accepts Go's syntax, and reads a final number without a unit as seconds. Returns nil for a negative duration.
+    /// Accepts Go's syntax and `d` for days of 24 hours, and reads a final number without a unit as seconds. Returns nil
+    /// for a negative duration.
     package static func parse(_ text: String) -> Duration? {
-        guard let nanoseconds = nanoseconds(text) ?? (text.last?.isNumber == true ? nanoseconds(text + "s") : nil),
-            nanoseconds >= 0
-        else { return nil }
+        let complete = text.last?.isNumber == true ? text + "s" : text
+        guard let nanoseconds = nanoseconds(complete, allowsDays: true), nanoseconds >= 0 else { return nil }
         return .nanoseconds(nanoseconds)
     }
 
-    /// Parses exactly what `time.ParseDuration` accepts.
+    /// Parses exactly what `time.ParseDuration` accepts, and with `allowsDays` also the unit `d`.
     ///
     /// Returns nil for other text and beyond ±292 years.
-    package static func nanoseconds(_ text: String) -> Int64? {
+    package static func nanoseconds(_ text: String, allowsDays: Bool = false) -> Int64? {
         var rest = text[...]
         let isNegative = rest.first == "-"
         if isNegative || rest.first == "+" { rest.removeFirst() }
@@ -32,8 +32,9 @@ package enum GoDuration {
                 rest.removeFirst()
                 fraction = rest.removePrefix(while: \.isASCIIDigit)
             }
+            let name = rest.removePrefix { !$0.isASCIIDigit && $0 != "." }
             guard !whole.isEmpty || !fraction.isEmpty, let count = UInt64("0" + whole),
-                let unit = units[rest.removePrefix { !$0.isASCIIDigit && $0 != "." }]
+                let unit = allowsDays && name == "d" ? 86_400 * second : units[name]
             else { return nil }
             // Go rounds the fraction in this order of operations. The result is written to image configs.
             let digits = fraction.prefix(18)

@@ -61,6 +61,7 @@ package final class Node: Sendable {
     let drains: DrainService
     let doctor: Doctor
     let logins: LoginService
+    let signIns: SignInService
     let revocations: RevokedIdentities
     let bucket: BucketClient?
 
@@ -93,6 +94,9 @@ package final class Node: Sendable {
             settings.login, policies: scopes, sign: settings.process.signCertificate,
             hasClusterKey: settings.process.hasClusterKey, dialer: cluster, isRevoked: { revoked.revokes($0) },
             jobs: jobs, logger: logger)
+        signIns = try SignInService(
+            logins, pageURL: settings.http.dashboardURL, authorityPath: settings.api.tlsCA, tokens: peers.tokens,
+            maps: peers.maps)
 
         // Records, layers and blobs.
         let claimClient = ClaimClient(claimServer: claims, dialer: cluster, logger: logger)
@@ -207,10 +211,7 @@ package final class Node: Sendable {
             containers: ContainerHost(
                 steps: steps, capabilities: capabilities, health: health, usage: counters.scopes, jobs: jobs),
             blobs: stores.blobs, disk: disk, shares: shares, logger: logger)
-        let shownBuilds = DashboardBuilds(
-            root: stores.root, url: settings.dashboardLink(advertising: peers.address), records: stores.records,
-            digests: digests, dialer: cluster, jobs: jobs, registryBytesPulled: { counters.current.registryBytesPulled }
-        )
+        let shownBuilds = DashboardBuilds(url: settings.dashboardLink(advertising: peers.address), dialer: cluster)
         let builds = BuildController(
             coordinator: coordinator, scheduler: scheduler, name: settings.name,
             worker: settings.workerDescription(id: root.selfID),
@@ -262,6 +263,7 @@ package final class Node: Sendable {
             peers.stalls,
             revoked,
             logins,
+            signIns,
 
             // A drain copies these first: unlike results, they are not rebuilt on demand.
             savedImages,
@@ -311,7 +313,7 @@ package final class Node: Sendable {
                 activities: executor.activities,
                 dispatcher: dispatcher, health: health, capabilities: capabilities,
                 machine: MachineSampler(root: stores.root),
-                platforms: settings.worker.platforms),
+                platforms: settings.worker.platforms, changedFiles: settings.process.changedFiles),
             BackgroundTask { await Heap.trimPeriodically() },
 
             // This ends every `run`. What follows stops earlier, because it needs jobs to do so.

@@ -13,7 +13,8 @@ struct AttachCommand: AsyncParsableCommand {
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
-        let (addresses, tls) = (try node.choice(environment: environment).addresses, node.tls)
+        let choice = try await node.resolve(environment: environment)
+        let (addresses, tls) = (choice.addresses, choice.tls)
         let runner = BuildRunner(node: node, environment: environment, progress: progress)
         let result = await runner.withProgress(then: {}) { [build] display in
             do {
@@ -27,7 +28,7 @@ struct AttachCommand: AsyncParsableCommand {
             }
         }
         do {
-            for image in try result.get() { Terminal.printResult(image) }
+            for image in try await choice.explaining(result.get) { Terminal.printResult(image) }
         } catch is CancellationError {
             Terminal.printError(
                 "peerbuild: detached; the build continues until it finishes or you run `peerbuild cancel \(build)`")

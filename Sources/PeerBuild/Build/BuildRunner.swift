@@ -33,11 +33,12 @@ struct BuildRunner {
 
     func run(_ request: SolveOptions) async throws -> ClientBuild.Outcome {
         let embedded = detaches ? nil : try await embeddedNode()
-        let addresses = try embedded.map { [$0.address] } ?? node.choice(environment: environment).addresses
+        let choice = try await node.resolve(environment: environment)
+        let addresses = embedded.map { [$0.address] } ?? choice.addresses
         let (trace, exporter) = Tracing.ofClient(environment)
         let (start, summarises) = (ContinuousClock.now, summarises && mode != .quiet && mode != .rawjson)
         let result = await withProgress(then: { await embedded?.stop() }) {
-            [detaches, observer, tls = node.tls] display in
+            [detaches, observer, tls = choice.tls] display in
             var request = request
             request.trace = trace
             if detaches {
@@ -59,7 +60,7 @@ struct BuildRunner {
             return (outcome, await display.summary, start.duration(to: .now) / .seconds(1))
         }
         await exporter?.flush()
-        let (outcome, summary, seconds) = try result.get()
+        let (outcome, summary, seconds) = try await choice.explaining { try result.get() }
         if summarises {
             let columns = max(Terminal.narrowest, Terminal.columns())
             Terminal.printError(summary.text(seconds: seconds, report: outcome.report, columns: columns))

@@ -12,7 +12,7 @@ struct ExplainCommand: AsyncParsableCommand {
 
     @OptionGroup var node: ConnectionFlags
     @Option(help: "Format the output") var format = OutputFormat.table
-    @Argument(help: "Reference of the build (default: the node's last build)") var build: String?
+    @Argument(help: "Reference of the build (default: the one that finished last)") var build: String?
 
     func run() async throws {
         let request = Peerbuild_V1_ExplainRequest.with { $0.ref = build ?? "" }

@@ -82,7 +82,7 @@ struct BuildctlFlags: ParsableArguments {
 
     /// Returns the addresses from the flag or the environment, or else the sockets of `buildkitd` and `peerbuild node`.
     func addresses() throws -> [APIAddress] {
-        let choice = try node.choice(environment: ProcessInfo.processInfo.environment)
+        let choice = try node.local.choice(environment: ProcessInfo.processInfo.environment)
         return try (choice.isExplicit ? [] : APIAddress.list(BuildkitdArguments.socket)) + choice.addresses
     }
 
@@ -94,12 +94,13 @@ struct BuildctlFlags: ParsableArguments {
         var flags = try withTLSDirectory()
         var addresses = try addresses()
         if wait {
-            try await Self.retry(seconds: timeout ?? Self.waitTimeoutSeconds) { [addresses, tls = flags.tls] in
+            let tls = try await flags.resolve().tls
+            try await Self.retry(seconds: timeout ?? Self.waitTimeoutSeconds) { [addresses] in
                 try await NodeConnection.with(anyOf: addresses, tls: tls, Self.requireAnswer)
             }
         }
         // The default sockets may belong to unrelated nodes, so a build must not fail over between them.
-        if try !node.choice(environment: ProcessInfo.processInfo.environment).isExplicit {
+        if try !node.local.choice(environment: ProcessInfo.processInfo.environment).isExplicit {
             addresses = [try await NodeConnection.firstListening(addresses)]
         }
         flags.address = addresses.map(\.description).joined(separator: ",")
@@ -128,14 +129,14 @@ struct BuildctlFlags: ParsableArguments {
     }
 
     private func withTLSDirectory() throws -> ConnectionFlags {
-        var flags = node
+        var flags = node.local
         // Scripts pass unset variables as empty values.
         for path in [\TLSFlags.authority, \.certificate, \.key, \.serverName] where flags.tlsFlags[keyPath: path] == ""
         {
             flags.tlsFlags[keyPath: path] = nil
         }
         guard let directory = tlsDirectory, !directory.isEmpty else { return flags }
-        guard flags.tls == nil else {
+        guard flags.tlsFlags.tls == nil else {
             throw CommandError(usage: "--tlsdir cannot be used with --tlscacert, --tlscert or --tlskey")
         }
         func file(_ names: String...) throws -> String {

@@ -26,26 +26,37 @@ struct DoctorCommand: AsyncParsableCommand {
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
-        var findings = APITLS.diagnoseValidity(
-            certificate: node.tlsFlags.certificate, authority: node.tlsFlags.authority)
-        do {
-            findings += try await diagnoseCluster(environment)
-        } catch let error as UnreachableError {
-            guard try !node.choice(environment: environment).isExplicit, !error.isDenied else { throw error }
-            findings += await diagnoseMachine(environment)
-        } catch let error as CallError {
-            findings.append(Finding(.error, .node, describing: error.description))
-        }
+        let findings = try await diagnose(config == nil ? node : node.local, environment)
         let report = DoctorReport(findings: findings)
         Terminal.printResult(format == .json ? try report.jsonLine() : report.text())
         if findings.contains(where: { $0.status == .error }) { throw ExitCode(ExitStatus.failed) }
     }
 
+    private func diagnose(_ flags: ConnectionFlags, _ environment: [String: String]) async throws -> [Finding] {
+        let choice = try await flags.resolve(environment: environment)
+        let findings = APITLS.diagnoseValidity(
+            certificate: choice.tlsFlags.certificate, authority: choice.tlsFlags.authority)
+        do {
+            return try await findings + choice.explaining { try await diagnoseCluster(choice, environment) }
+        } catch let error as UnreachableError {
+            // The machine on which a cluster was set up often has a node of it, which may be what fails to start.
+            if choice.context != nil, try !flags.local.choice(environment: environment).isExplicit {
+                return try await [Finding(.error, .node, describing: error.description)]
+                    + diagnose(flags.local, environment)
+            }
+            guard !choice.isExplicit, !error.isDenied else { throw error }
+            return await findings + diagnoseMachine(environment)
+        } catch let error as CallError {
+            return findings + [Finding(.error, .node, describing: error.description)]
+        }
+    }
+
     /// Runs the checks through a node.
     ///
     /// Without an address, it tries the default and the configured sockets.
-    private func diagnoseCluster(_ environment: [String: String]) async throws -> [Finding] {
-        let choice = try node.choice(environment: environment)
+    private func diagnoseCluster(
+        _ choice: ConnectionFlags.Choice, _ environment: [String: String]
+    ) async throws -> [Finding] {
         var addresses = choice.addresses
         if !choice.isExplicit {
             let own = ((try? load(environment))?.configuration.api.addresses ?? []).map(\.description)
@@ -53,7 +64,7 @@ struct DoctorCommand: AsyncParsableCommand {
             addresses =
                 config == nil ? addresses + sockets + (try APIAddress.list(BuildkitdArguments.socket)) : sockets
         }
-        let messages = try await NodeConnection.with(anyOf: addresses, tls: node.tls) { connection in
+        let messages = try await NodeConnection.with(anyOf: addresses, tls: choice.tls) { connection in
             try await connection.call("doctor", timeout: Self.timeout) {
                 try await $0.cluster.diagnose(.init(), options: $1).findings
             }

@@ -59,13 +59,14 @@ struct UncordonCommand: AsyncParsableCommand {
 /// `peerbuild leave`.
 struct LeaveCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "leave", abstract: "Drain the connected node, remove it from the cluster and stop it")
+        commandName: "leave", abstract: "Drain the connected node, remove it from the cluster and stop it",
+        discussion: "Without --addr or --context, that is the node of this machine, whatever the current context.")
 
     @OptionGroup var options: ConnectionFlags
     @OptionGroup var drain: DrainFlags
 
     func run() async throws {
-        try await options.withNode { [drain] connection in
+        try await options.local.withNode { [drain] connection in
             Terminal.printError(try await drain.run("", over: connection).text)
             _ = try await connection.call("leave") { try await $0.cluster.leave(.init(), options: $1) }
         }

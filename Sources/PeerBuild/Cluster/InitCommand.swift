@@ -5,13 +5,13 @@ internal import Foundation
 internal import GRPCTransport
 
 /// `peerbuild init`: what `keygen`, `cert init` and `cert issue` create, and a configuration file that uses it.
-struct InitCommand: ParsableCommand {
+struct InitCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "init", abstract: "Create the key, certificates and configuration of a new cluster",
         discussion: """
             Writes a certificate authority (CA), the directory node with the files for /etc/peerbuild on every \
-            machine, and the directory client with an administrator's certificate. Prints the \
-            `docker buildx create` command that uses it.
+            machine, and the directory client with an administrator's certificate. Saves a context \
+            with it, and prints the `docker buildx create` command that uses it.
             """)
 
     @Argument(help: ArgumentHelp("DNS names or IP addresses of the machines", valueName: "host"))
@@ -19,7 +19,7 @@ struct InitCommand: ParsableCommand {
     @Option(help: ArgumentHelp("Directory to create", valueName: "dir"))
     var out = "peerbuild-cluster"
 
-    func run() throws {
+    func run() async throws {
         var seen: Set<String> = []
         let seeds = CertCommand.addressable(hosts).filter { seen.insert($0).inserted }
         guard let first = seeds.first else {
@@ -40,9 +40,12 @@ struct InitCommand: ParsableCommand {
         )
         try CertCommand.write(node, signedBy: authority.certificate, to: out + "/node/tls")
         try CertCommand.write(client, signedBy: authority.certificate, to: out + "/client")
+        await ContextStore().saveOrWarn(
+            ClientContext(host: first, addresses: seeds.map { "tcp://\($0):1234" }),
+            files: [("ca.pem", authority.certificate), ("key.pem", client.key), ("cert.pem", client.certificate)])
         Terminal.printError(
             "Created \(out). Keep it secret. Copy the files of \(out)/node to /etc/peerbuild on each machine, "
-                + "start the nodes, and connect with this command:")
+                + "restart the nodes, and connect buildx with `peerbuild connect`, or without failover with:")
         Terminal.printResult(CertCommand.buildxCommand(directory: out + "/client", address: "tcp://\(first):1234"))
     }
 

@@ -1,40 +1,138 @@
 internal import ArgumentParser
 internal import Authorization
+internal import Client
+internal import ClusterModel
 internal import Foundation
 internal import GRPCTransport
 internal import GoFormats
 internal import HTTP
+internal import Interfaces
 
 /// `peerbuild login`.
 struct LoginCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "login", abstract: "Exchange a CI job's OIDC token for a client certificate",
+        commandName: "login", abstract: "Log in to a cluster, as a person or as a CI job",
         discussion: """
-            Without --token-file, the token is $\(TokenFlags.tokenVariable), is requested from GitHub Actions, or is \
-            read from \(TokenFlags.kubernetesTokenPath) (Kubernetes). Prints the `docker buildx create` command that uses the \
-            certificate.
+            A person signs in with a browser, and later commands renew the certificate. A job presents its OIDC token: \
+            $\(TokenFlags.tokenVariable), one from GitHub Actions, or \(TokenFlags.kubernetesTokenPath) (Kubernetes). \
+            Saves a context, and prints the `docker buildx create` command that uses the certificate.
             """)
 
-    @Argument(help: "HTTP port of a node or load balancer, such as https://builds.example.com:7980")
-    var url: String
-    @Option(name: .customLong("tlscacert"), help: ArgumentHelp("Certificate of the cluster's CA", valueName: "path"))
-    var authority: String
-    @Option(help: ArgumentHelp("Directory for ca.pem, cert.pem and key.pem, which are replaced", valueName: "dir"))
-    var out: String
+    @Argument(
+        help: ArgumentHelp(
+            "URL of the dashboard, or a host with the HTTP port 7980 (default: that of the current context)",
+            valueName: "address"))
+    var url: String?
+    @Option(
+        name: .customLong("tlscacert"),
+        help: ArgumentHelp("Certificate of the CA of that address, if the system does not trust it", valueName: "path"))
+    var authority: String?
+    @Option(help: "Scope of a person's certificate (default: the first in which the person may build)")
+    var scope: String?
+    @Option(
+        help: ArgumentHelp(
+            "Directory for ca.pem, cert.pem and key.pem, which are replaced (default: the context's)", valueName: "dir")
+    )
+    var out: String?
     @OptionGroup var token: TokenFlags
     @Option(
         help: ArgumentHelp(
-            "Address in the printed command (default: port 1234 of the URL's host)", valueName: "address"))
+            "Addresses to connect to (default: those that the cluster names, or port 1234 of the host)",
+            valueName: "address"))
     var addr: String?
 
+    func validate() throws {
+        if let scope, scope != "/", scope.isEmpty || CacheScope(scope) == nil {
+            throw ValidationError("--scope: \"\(scope)\" must be / or \(CacheScope.syntax)")
+        }
+    }
+
     func run() async throws {
+        let (environment, store) = (ProcessInfo.processInfo.environment, ContextStore())
+        var login = try target(environment, store)
         let key = try CertificateAuthority.makeClientKey()
-        let certificate = try await token.certificate(for: key.publicKey, at: url, authority: authority).text
-        let ca = try TokenFlags.read(authority)
-        for name in ["ca", "cert", "key"] { unlink("\(out)/\(name).pem") }
-        try CertCommand.write([("ca.pem", ca), ("key.pem", key.privateKey), ("cert.pem", certificate)], to: out)
-        let address = addr ?? "tcp://\(HTTPAddress(url)?.host ?? ""):1234"
-        Terminal.printResult(CertCommand.buildxCommand(directory: out, address: address))
+        let certificate: String
+        var offer: LoginOffer?
+        // Nobody opens a link in the log of a job.
+        if token.isSelected || CIJob.isActive {
+            guard scope == nil else { throw CommandError(usage: "--scope is for people; a job's rule gives its scope") }
+            certificate = try await token.certificate(for: key.publicKey, at: login.url, trusting: login.authority).text
+            // Version 0.2.0 has no offer.
+            do { offer = try await SignInClient(login: login).offer() } catch {
+                if login.authority == nil { throw error }
+            }
+        } else {
+            offer = try await SignInClient(login: login).offer()
+            guard let page = offer?.page else {
+                throw CommandError(
+                    "people cannot sign in to this cluster, which has no login.issuer; " + TokenFlags.missing)
+            }
+            let issued = try await SignInClient(login: login).signIn(at: page, publicKey: key.publicKey, scope: scope)
+            Self.report(issued)
+            certificate = issued.certificate
+            login.record(issued)
+        }
+        let host = HTTPAddress(login.url)?.host ?? ""
+        let named = offer?.addresses.isEmpty == false ? offer?.addresses.joined(separator: ",") : nil
+        let addresses = try APIAddress.list(addr ?? named ?? "tcp://\(host):1234").map(\.description)
+        var context = ClientContext(host: host, addresses: addresses)
+        context.login = login
+        // An Ingress may have another CA than the nodes.
+        let (given, offered) = (login.authority ?? "", offer?.authority ?? "")
+        let bundle =
+            given.contains(offered) || offered.isEmpty ? given : offered + (offered.contains(given) ? "" : given)
+        let files = [("ca.pem", bundle), ("key.pem", key.privateKey), ("cert.pem", certificate)]
+        if let out {
+            for (name, _) in files { unlink("\(out)/\(name)") }
+            try CertCommand.write(files, to: out)
+            context.useFiles(in: out)
+            await store.saveOrWarn(context)
+        } else {
+            context = try await store.save(context, files: files)
+            Terminal.printError("peerbuild now uses the context \(context.name).")
+        }
+        if login.renewal != nil {
+            Terminal.printError(
+                "For buildx, run `peerbuild connect`, which renews the certificate, or without renewal:")
+        }
+        let directory = URL(filePath: context.certificate ?? "").deletingLastPathComponent().path
+        Terminal.printResult(CertCommand.buildxCommand(directory: directory, address: addresses[0]))
+    }
+
+    /// Returns the HTTP port to log in at, with the CA that is given now or was given before.
+    private func target(_ environment: [String: String], _ store: ContextStore) throws -> ClientContext.Login {
+        let name = environment[ConnectionFlags.contextVariable].flatMap { $0.isEmpty ? nil : $0 } ?? store.current
+        guard let text = url ?? (try? store.read(name))?.login?.url else {
+            throw CommandError(usage: "name the cluster, as in `peerbuild login https://builds.example.com`")
+        }
+        guard let base = Self.baseURL(text) else {
+            throw CommandError(usage: "\"\(text)\" must be a URL with https, such as https://builds.example.com:7980")
+        }
+        let path = authority ?? environment[TLSFlags.authorityVariable].flatMap { $0.isEmpty ? nil : $0 }
+        let earlier = store.names.compactMap { try? store.read($0)?.login }.first { $0.url == base }
+        return ClientContext.Login(url: base, authority: try path.map(TokenFlags.read) ?? earlier?.authority)
+    }
+
+    /// Returns the URL without a final slash for a URL with https, a link to a build, or a host.
+    static func baseURL(_ text: String) -> String? {
+        guard let address = HTTPAddress(text.contains("://") ? text : "https://" + text) else { return nil }
+        if address.scheme == "tcp" || !text.contains("://") && address.port == nil {
+            return "https://\(address.host):7980"
+        }
+        guard address.scheme == "https" else { return nil }
+        let url = address.url.prefix { $0 != "#" && $0 != "?" }
+        return String(url.last == "/" ? url.dropLast() : url)
+    }
+
+    private static func report(_ issued: IssuedLogin) {
+        var text = "Logged in as \(issued.person.name), with the role \(issued.role) in the scope \(issued.scope)."
+        let others = Set(issued.person.grants.map(\.scope)).subtracting([issued.scope]).sorted()
+        if !others.isEmpty { text += " --scope selects another one: \(others.joined(separator: ", "))." }
+        if issued.renewal == nil {
+            text +=
+                " The provider allows no renewal, so log in again in \(GoDuration.format(.seconds(issued.seconds)))."
+        }
+        Terminal.printError(ScreenText.oneLine(text))
     }
 }
 
@@ -42,6 +140,9 @@ struct LoginCommand: AsyncParsableCommand {
 struct TokenFlags: ParsableArguments {
     static let tokenVariable = "PEERBUILD_ID_TOKEN"
     static let kubernetesTokenPath = "/var/run/secrets/peerbuild/token"
+    static let missing =
+        "found no OIDC token; on GitHub Actions grant `id-token: write`, on GitLab CI declare \(tokenVariable) in "
+        + "id_tokens, in a pod mount one at \(kubernetesTokenPath), or use --token-file or --allow-guest"
     private static let responseBytesMax = 64 << 10
 
     @Option(help: ArgumentHelp("Read the token from this file", valueName: "path"))
@@ -51,29 +152,31 @@ struct TokenFlags: ParsableArguments {
     @Flag(help: "Log in as a guest if the job has no token, as in a pull request from a fork")
     var allowGuest = false
 
-    /// Exchanges the token for the certificate of a public key, at the HTTP port `url`; `authority` is the CA's file.
+    /// Whether the flags or the environment say that the client is a job.
+    var isSelected: Bool {
+        let variables = ProcessInfo.processInfo.environment.filter { !$0.value.isEmpty }
+        return tokenFile != nil || allowGuest || access(Self.kubernetesTokenPath, F_OK) == 0
+            || variables[Self.tokenVariable] ?? variables["ACTIONS_ID_TOKEN_REQUEST_URL"] != nil
+    }
+
+    /// Exchanges the token for the certificate of a public key, at the HTTP port `url`; `authority` is in PEM form.
     func certificate(
-        for publicKey: [UInt8], at url: String, authority: String
+        for publicKey: [UInt8], at url: String, trusting authority: String?
     ) async throws -> (text: String, isGuest: Bool) {
-        guard let server = HTTPAddress(url), server.scheme == "https" else {
+        guard let base = LoginCommand.baseURL(url) else {
             throw CommandError(usage: "\"\(url)\" must be a URL with https, such as https://builds.example.com:7980")
         }
         let client = HTTPClient()
         defer { client.shutdown() }
-        let (ca, token) = (try Self.read(authority), try await findToken(with: client))
-        guard token != nil || allowGuest else {
-            throw CommandError(
-                "found no OIDC token; on GitHub Actions grant `id-token: write`, on GitLab CI declare "
-                    + "\(Self.tokenVariable) in id_tokens, in a pod mount one at \(Self.kubernetesTokenPath), "
-                    + "or use --token-file or --allow-guest")
-        }
-        var request = HTTPRequest(url: server.origin + AccessRules.loginPath + (token == nil ? "?guest=true" : ""))
-        request.trust.authorities = Array(ca.utf8)
+        let token = try await findToken(with: client)
+        guard token != nil || allowGuest else { throw CommandError(Self.missing) }
+        var request = HTTPRequest(url: base + AccessRules.loginPath + (token == nil ? "?guest=true" : ""))
+        request.trust.authorities = Array((authority ?? "").utf8)
         request.set("Public-Key", Data(publicKey).base64EncodedString())
         if let token { request.set("Authorization", "Bearer " + token.filter { !$0.isWhitespace }) }
-        let certificate = try await Self.send(request, with: client, to: "log in at \(server.origin)")
+        let certificate = try await Self.send(request, with: client, to: "log in at \(base)")
         guard certificate.hasPrefix("-----BEGIN CERTIFICATE-----") else {
-            throw CommandError("\(server.origin) sent no certificate; name the HTTP port of a node")
+            throw CommandError("\(base) sent no certificate; name the HTTP port of a node")
         }
         if token == nil { Terminal.printError("The job has no OIDC token, so it is logged in as a guest.") }
         return (certificate, token == nil)
@@ -107,10 +210,14 @@ struct TokenFlags: ParsableArguments {
             guard response.status != 200 else { return text }
             throw CommandError("cannot \(action): \(text.prefix { !$0.isNewline }) (status \(response.status))")
         } catch let error as HTTPError {
-            let isClientAPI = "\(error)".contains("certificate required")
-            throw CommandError(
-                "cannot \(action): \(error)\(isClientAPI ? "; name the HTTP port, by default 7980" : "")")
+            throw CommandError("cannot \(action): \(error)\(remedy(for: error))")
         }
+    }
+
+    /// Returns advice to append to a failed request's error, or nothing.
+    static func remedy(for error: HTTPError) -> String {
+        if "\(error)".contains("certificate required") { return "; name the HTTP port, by default 7980" }
+        return error.kind == .tls ? "; if the cluster has its own CA, get its ca.pem and add --tlscacert ca.pem" : ""
     }
 
     static func read(_ path: String) throws -> String {

@@ -9,7 +9,7 @@ struct StatusCommand: AsyncParsableCommand {
     private static let watchSeconds = 1
 
     static let configuration = CommandConfiguration(
-        commandName: "status", abstract: "Show the cluster's nodes and running builds")
+        commandName: "status", abstract: "Show the cluster's nodes, and the builds of the connected one")
 
     @OptionGroup var node: ConnectionFlags
     @Flag(help: "Refresh every second until interrupted") var watch = false

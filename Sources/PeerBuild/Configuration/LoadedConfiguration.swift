@@ -109,6 +109,14 @@ struct LoadedConfiguration {
         if configuration.login.authorityKey != nil, !api.authenticatesClients {
             reject(\.login.authorityKey, "needs --tlscacert, --tlscert and --tlskey")
         }
+        if configuration.login.issuer != nil {
+            if configuration.login.signInRules.isEmpty {
+                reject(\.login.issuer, "needs a [[login.rule]] with the provider oidc and exactly this issuer")
+            }
+            if configuration.http.dashboardURL?.hasPrefix("https://") != true {
+                reject(\.login.issuer, "needs --page-url with https, to which the provider sends people back")
+            }
+        }
         guard !api.authenticatesClients, !api.isInsecure else { return }
         let exposed = "is reachable from other machines: set --tlscacert, --tlscert and --tlskey, or --insecure"
         let source = values[\.api.addresses]
@@ -142,6 +150,9 @@ extension NodeConfiguration {
         }
         if let key = login.authorityKey, let bundle = api.tlsCA {
             result.process.signCertificate = try Self.signer(key: key, bundle: bundle)
+        }
+        if let path = login.clientSecretFile, login.authorityKey != nil, access(path, R_OK) != 0 {
+            throw ConfigurationError(problems: ["login.client-secret-file: \(path) cannot be read; check the path"])
         }
         result.process.trustsExternalCA = api.tlsCA.map(CertificateAuthority.hasExternal) ?? false
         result.process.treeSender = FSUtilTreeSender()

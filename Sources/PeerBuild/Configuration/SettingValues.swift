@@ -50,10 +50,15 @@ struct SettingValues {
     static func read(
         _ config: String? = nil, environment: [String: String], defaultFiles: [String]
     ) throws(ConfigurationError) -> (values: SettingValues, files: [String]) {
-        let files = (config ?? environment["PEERBUILD_CONFIG"]).map { $0.isEmpty ? [] : [$0] } ?? defaultFiles
+        let files = files(config, environment: environment) ?? defaultFiles
         var values = SettingValues()
         for path in files { values = try ConfigurationFile.read(path).overriding(values) }
         return (SettingValues(environment: environment).overriding(values), files)
+    }
+
+    /// Returns the file that `config` or `PEERBUILD_CONFIG` names, if it is not empty; nil for the default files.
+    static func files(_ config: String?, environment: [String: String]) -> [String]? {
+        (config ?? environment["PEERBUILD_CONFIG"]).map { $0.isEmpty ? [] : [$0] }
     }
 
     subscript(property: Property) -> Value? {

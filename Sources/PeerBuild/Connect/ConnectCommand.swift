@@ -13,18 +13,20 @@ struct ConnectCommand: AsyncParsableCommand {
         commandName: "connect", abstract: "Connect buildx, Compose and buildctl to a cluster, with failover",
         discussion: """
             Starts a proxy in the background and selects it as buildx's builder. A build then continues on another node \
-            if its node is lost. Prints the variables that select the proxy, for `eval`.
+            if its node is lost. Saves a context, and prints the variables that select the proxy, for `eval`.
 
             With $CI set, the proxy ends with the job. Otherwise it runs until `peerbuild connect --stop`.
             """)
 
     /// The interval at which the background process checks whether it is still needed.
     private static let checkInterval = Duration.milliseconds(500)
+    /// The interval at which it checks whether a person's certificate is due, also after the machine has slept.
+    private static let renewalInterval = Duration.seconds(10)
     private static let responseTimeout = Duration.seconds(10)
 
     @Argument(
         help: ArgumentHelp(
-            "Nodes or a load balancer, such as tcp://builds.example.com:1234 (default: --addr)",
+            "Nodes or a load balancer, such as tcp://builds.example.com:1234 (default: those of the context)",
             valueName: "address"))
     var addresses: [String] = []
 
@@ -49,12 +51,41 @@ struct ConnectCommand: AsyncParsableCommand {
     @Flag(help: "Remove the builder, and end the proxy after its builds")
     var stop = false
 
-    private var tls: TLSFlags { connection.tlsFlags }
+    /// The nodes and the certificate; a proxy's own socket, from an earlier command, does not count.
+    private func choice() throws -> ConnectionFlags.Choice {
+        var (flags, environment) = (connection, ProcessInfo.processInfo.environment)
+        if !addresses.isEmpty { flags.address = addresses.joined(separator: ",") }
+        if environment["BUILDKIT_HOST"].map(ProxyBuilder.isProxy) == true { environment["BUILDKIT_HOST"] = nil }
+        let choice = try flags.choice(environment: environment)
+        // A login, or a certificate in variables, replaces that of the context.
+        let hasOwnIdentity = login != nil || environment["PEERBUILD_TLSCERT_DATA"]?.isEmpty == false
+        guard let context = choice.context, hasOwnIdentity || context.addresses.contains(where: ProxyBuilder.isProxy)
+        else { return choice }
+        if hasOwnIdentity { flags.address = flags.address ?? context.addresses.joined(separator: ",") }
+        flags.contextName = ClientContext.defaultName
+        return try flags.choice(environment: environment)
+    }
+
+    /// Makes later commands reach the same nodes; through the proxy, if only that has the certificate.
+    private func saveContext(of builder: ProxyBuilder) async throws {
+        let choice = try choice()
+        guard choice.isExplicit, choice.context == nil || connection.tlsFlags.certificate != nil else { return }
+        let hasData = ProcessInfo.processInfo.environment.contains { name, value in
+            name.hasPrefix("PEERBUILD_TLS") && name.hasSuffix("_DATA") && !value.isEmpty
+        }
+        let host = if case .tcp(let host, _) = choice.addresses[0] { host } else { "socket" }
+        var context = ClientContext(host: host, addresses: choice.addresses.map(\.description), tls: choice.tls)
+        if login != nil || hasData {
+            context = ClientContext(host: builder.name, addresses: [builder.address])
+            context.name = builder.name
+        }
+        await ContextStore().saveOrWarn(context)
+    }
 
     func validate() throws {
         guard name?.allSatisfy({ $0.isASCII && ($0.isLetter || $0.isNumber || "-_".contains($0)) }) != false, name != ""
         else { throw ValidationError("--name \(name ?? "") must consist of letters, digits, - and _") }
-        guard login == nil || tls.certificate == nil else {
+        guard login == nil || connection.tlsFlags.certificate == nil else {
             throw ValidationError("--login gets its own certificate; remove --tlscert and --tlskey")
         }
     }
@@ -65,7 +96,8 @@ struct ConnectCommand: AsyncParsableCommand {
         let builder = try ProxyBuilder(name: name ?? ProxyBuilder.defaultName(isInCI: job != nil))
         guard !stop else { return try await builder.stop() }
         guard BackgroundClient.isThisProcess else {
-            return try builder.export(isSelected: try BackgroundClient.start() == "selected")
+            try builder.export(isSelected: try BackgroundClient.start() == "selected")
+            return try await saveContext(of: builder)
         }
         try await withProxy(in: builder.directory) { proxy in
             let (socket, inode) = try builder.listen()
@@ -109,11 +141,9 @@ struct ConnectCommand: AsyncParsableCommand {
     private func withProxy(
         in parent: String, _ body: @escaping @Sendable (FailoverProxy) async throws -> Void
     ) async throws {
-        let nodes =
-            try addresses.isEmpty
-            ? connection.choice(environment: ProcessInfo.processInfo.environment).addresses
-            : addresses.flatMap(APIAddress.list)
-        let credentials = try ProxyCredentials(tls, login: login.map { ($0, token) }, below: parent)
+        let choice = try choice()
+        let nodes = choice.addresses
+        let credentials = try ProxyCredentials(choice.tlsFlags, login: login.map { ($0, token) }, below: parent)
         defer { credentials.remove() }
         let stopped = Promise<Void>()
         let interrupts = Interrupts { stopped.fulfil(()) }
@@ -122,11 +152,29 @@ struct ConnectCommand: AsyncParsableCommand {
             try await stopped.value
         } or: {
             let renewal = try await credentials.logIn()
-            try await Self.check(nodes, credentials.tls)
+            try await choice.renew(environment: ProcessInfo.processInfo.environment)
+            try await choice.explaining { try await Self.check(nodes, credentials.tls) }
             let proxy = FailoverProxy(to: nodes, tls: credentials.tls) {
                 Terminal.printError("\(Date.now.ISO8601Format()) \($0)")
             }
-            try await firstToEnd({ try await body(proxy) }, or: { try await credentials.renew(after: renewal) })
+            try await firstToEnd {
+                try await body(proxy)
+            } or: {
+                if choice.context?.login != nil { try await Self.keepRenewing(choice) }
+                try await credentials.renew(after: renewal)
+            }
+        }
+    }
+
+    /// Renews the certificate of a person's context, until the task is cancelled.
+    private static func keepRenewing(_ choice: ConnectionFlags.Choice) async throws {
+        var reported = ""
+        while true {
+            try await Task.sleep(for: renewalInterval)
+            do { try await choice.renew(environment: ProcessInfo.processInfo.environment) } catch {
+                try Task.checkCancellation()
+                if exchange(&reported, with: "\(error)") != "\(error)" { Terminal.printError("peerbuild: \(error)") }
+            }
         }
     }
 

@@ -20,7 +20,7 @@ struct ProxyBuilder: Sendable {
 
     private var path: String { "\(directory)/\(name).sock" }
     private var logPath: String { "\(directory)/\(name).log" }
-    private var address: String { "unix://" + path }
+    var address: String { "unix://" + path }
 
     init(name: String) throws {
         guard let socket = UserDirectories(environment: ProcessInfo.processInfo.environment)?.socket else {
@@ -46,6 +46,9 @@ struct ProxyBuilder: Sendable {
         let command = BackgroundClient.isThisProcess ? getppid() : getpid()
         return "\(standardName)-\(command)-\(CIJob.status(of: command)?.startTime ?? "0")"
     }
+
+    /// Whether an address is the socket of some background proxy.
+    static func isProxy(_ address: String) -> Bool { address.contains(/^unix:.*\/peerbuild\/connect\/[^\/]+\.sock$/) }
 
     /// Identifies the socket at the path; nil if there is none.
     var inode: ino_t? {
@@ -81,6 +84,8 @@ struct ProxyBuilder: Sendable {
     func remove() async throws {
         _ = try? await buildx(["rm", name])
         for file in [path, logPath] { unlink(file) }
+        let store = ContextStore()
+        if (try? store.read(name))?.addresses == [address] { try? store.remove(name) }
     }
 
     private func buildx(_ arguments: [String]) async throws -> Bool {
@@ -136,9 +141,12 @@ struct CIJob: Sendable {
     /// Tells the process from a later one with its ID.
     private let startTime: Substring
 
+    /// Whether this process belongs to a CI job.
+    static var isActive: Bool { !["", "0", "false"].contains(ProcessInfo.processInfo.environment["CI"] ?? "") }
+
     /// Fails outside CI.
     init?() {
-        guard !["", "0", "false"].contains(ProcessInfo.processInfo.environment["CI"] ?? "") else { return nil }
+        guard Self.isActive else { return nil }
         var process = getppid()
         // The environment of another user's process cannot be read.
         while Self.read("environ", of: process).split(separator: "\0").contains(where: { $0.hasPrefix("CI=") }),

@@ -56,7 +56,8 @@ struct ProxyCredentials: Sendable {
     /// The key stays the same, so a connection never reads the files of two logins.
     func logIn() async throws -> Duration? {
         guard let login, let authority = tls?.authority, let path = tls?.certificate else { return nil }
-        let certificate = try await login.token.certificate(for: login.publicKey, at: login.url, authority: authority)
+        let certificate = try await login.token.certificate(
+            for: login.publicKey, at: login.url, trusting: try TokenFlags.read(authority))
         try certificate.text.write(toFile: path, atomically: true, encoding: .utf8)
         let remaining = Duration.seconds(CertificateAuthority.expiry(in: path) - Int(Date.now.timeIntervalSince1970))
         // Each login of a guest has a new scope, and so an empty cache.

@@ -39,10 +39,14 @@ struct NodeCommand: AsyncParsableCommand {
         try RootlessNamespace.enter()
         let inherited: InheritedSockets
         do { inherited = try InheritedSockets(environment: environment) } catch { throw CommandError("\(error)") }
+        let sources = ConfigurationSources { [config, asBuildkitd = buildkitd != nil] in
+            SettingValues.files(config, environment: environment)
+                ?? ConfigurationFile.defaultPaths(environment: environment, asBuildkitd: asBuildkitd)
+        }
         let loaded = try load(
             environment: environment, defaultFiles: files, inherited: inherited.addresses.map(\.description),
             as: buildkitd)
-        try await Self.serve(loaded, inherited: inherited)
+        try await Self.serve(loaded, from: sources, inherited: inherited)
     }
 
     /// Merges the flags, the environment, the configuration files and the defaults, in this order of precedence.

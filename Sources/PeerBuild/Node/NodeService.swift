@@ -17,11 +17,14 @@ extension NodeCommand {
     private static let imageEntrypoint = "/usr/bin/peerbuild-entrypoint"
 
     /// Runs a node until a signal or `peerbuild leave` stops it.
-    static func serve(_ loaded: LoadedConfiguration, inherited: InheritedSockets) async throws {
+    static func serve(
+        _ loaded: LoadedConfiguration, from sources: ConfigurationSources, inherited: InheritedSockets
+    ) async throws {
         let logger = LogSetup.logger(level: loaded.configuration.log.level, format: loaded.configuration.log.format)
         for file in loaded.files { logger.info("reading settings from \(file)") }
         for warning in loaded.warnings { logger.warning("\(warning)") }
         var configuration = try loaded.configuration.prepared()
+        configuration.process.changedFiles = { sources.changed }
         let (api, disk) = (configuration.api, configuration.disk)
         UserDirectories.current?.createSocketDirectory(for: api.addresses)
         do {

@@ -15,7 +15,9 @@ struct ReplayCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "replay", abstract: "Rebuild an image from its provenance")
 
-    @OptionGroup var node: ConnectionFlags
+    // Not `ConnectionFlags`, because `--context` is the build context here.
+    @Option(name: ConnectionFlags.addressNames, help: ConnectionFlags.addressHelp) var address: String?
+    @OptionGroup var tls: TLSFlags
     @OptionGroup var options: ReplayFlags
 
     func run() async throws {
@@ -33,6 +35,9 @@ struct ReplayCommand: AsyncParsableCommand {
 
     private func replay() async throws {
         let environment = ProcessInfo.processInfo.environment
+        var node = try ConnectionFlags.parse([])
+        node.address = address
+        node.tlsFlags = tls
         try await BuildRunner.enterUserNamespaceIfNeeded(node, environment)
         let scratch = ScratchDirectories()
         defer { scratch.remove() }

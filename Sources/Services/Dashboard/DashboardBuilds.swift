@@ -1,33 +1,20 @@
-package import CacheRecords
 package import Cluster
 package import DashboardModel
 internal import Interfaces
-package import OCI
 internal import Synchronization
 internal import Tasks
 
-/// Gives a node's builds their dashboard links, and keeps the timelines and savings of the finished ones.
+/// Gives a node's builds their dashboard links, and keeps the timelines of the finished ones.
 package final class DashboardBuilds: BuildObserver {
     /// Finished builds stay visible for ten minutes (in nanoseconds), within the limits of `endedMax`.
     private static let finishedBuildTTL: Int64 = 600_000_000_000
     private static let endedMax = (builds: 64, steps: 2_000)
 
-    let savings: SavingsStore
     let links: DashboardLinks
     private let ended = Mutex<[BuildTimeline]>([])
-    private let jobs: TaskRegistry
 
-    /// Stores the savings in a file below `root`.
-    ///
     /// `url` is that of the node's dashboard, if it serves one; a shared URL also leads to other nodes.
-    package init(
-        root: String, url: (address: String, isShared: Bool)?, records: RecordStore, digests: CacheMapShell,
-        dialer: any PeerDialer, jobs: TaskRegistry, registryBytesPulled: @escaping @Sendable () -> UInt64
-    ) {
-        self.jobs = jobs
-        savings = SavingsStore(
-            path: root + "/savings", records: records, digests: digests, dialer: dialer,
-            registryBytesPulled: registryBytesPulled)
+    package init(url: (address: String, isShared: Bool)?, dialer: any PeerDialer) {
         links = DashboardLinks(own: url, dialer: dialer)
     }
 
@@ -38,13 +25,7 @@ package final class DashboardBuilds: BuildObserver {
         await links.link(to: reference, isClientRemote: isClientRemote)
     }
 
-    package func ended(_ timeline: BuildTimeline, imageBlobs: [Digest: Int64]) {
-        keep(timeline)
-        jobs.start { [savings] in await savings.count(timeline, imageBlobs: imageBlobs) }
-    }
-
-    /// Keeps the final timeline of a build.
-    private func keep(_ timeline: BuildTimeline) {
+    package func ended(_ timeline: BuildTimeline) {
         ended.withLock { ended in
             ended.append(timeline)
             var steps = ended.reduce(0) { $0 + $1.steps.count }

@@ -5,11 +5,11 @@ internal import Gossip
 internal import SwiftProtobuf
 internal import Synchronization
 
-/// Chooses the address in a build's dashboard link.
+/// Chooses the address in links to the dashboard.
 ///
-/// The link must still work after the coordinator has died. It uses the shared URL if one is configured, or else the
-/// next node's dashboard. It uses the coordinator's own only if the client could reach no other. A client on another
-/// machine gets no loopback address.
+/// It is the shared URL if one is configured. Otherwise, a dashboard with TLS needs a token, which a browser keeps for
+/// one origin, so all links name the first node. Without TLS, a build's link names the next node, and so outlives the
+/// coordinator. A client on another machine gets no loopback address.
 final class DashboardLinks: Sendable {
     /// The maximum time that a build waits for a peer's address.
     ///
@@ -33,23 +33,32 @@ final class DashboardLinks: Sendable {
     init(own: (address: String, isShared: Bool)?, dialer: any PeerDialer) { (self.own, self.dialer) = (own, dialer) }
 
     func link(to reference: String, isClientRemote: Bool) async -> String? {
-        guard let own else { return nil }
-        let neighbour = own.isShared ? nil : await neighbourAddress()
-        let reachable = neighbour.flatMap { Self.address($0, isOnThisMachine: !isClientRemote) }
-        guard let address = reachable ?? ownAddress(isClientRemote: isClientRemote) else { return nil }
+        guard let address = await address(forBuild: true, isClientRemote: isClientRemote) else { return nil }
         return reference.addingPercentEncoding(withAllowedCharacters: Self.plain).map { "\(address)/#b/\($0)" }
     }
 
-    /// Returns the shared URL or this node's own, if the client can open it.
-    func ownAddress(isClientRemote: Bool) -> String? {
-        own.flatMap { $0.isShared ? $0.address : Self.address($0.address, isOnThisMachine: !isClientRemote) }
+    /// Returns the base URL of a link, if the client can open one.
+    func address(forBuild: Bool, isClientRemote: Bool) async -> String? {
+        guard let own, !own.isShared else { return own?.address }
+        let peers = dialer.livePeers.filter { $0.state == .alive && !$0.metadata.capabilities.contains(.untrusted) }
+        var peer: Member?
+        if own.address.hasPrefix("https:") {
+            let name = dialer.name(of: dialer.selfID)
+            peer = peers.filter { ($0.name, $0.id) < (name, dialer.selfID) }
+                .min { ($0.name, $0.id) < ($1.name, $1.id) }
+        } else if forBuild {
+            let serving = peers.filter { !$0.load.isDraining }
+            peer = serving.first { $0.id > dialer.selfID } ?? serving.first
+        }
+        if let peer, let other = await address(of: peer),
+            let reachable = Self.address(other, isOnThisMachine: !isClientRemote)
+        {
+            return reachable
+        }
+        return Self.address(own.address, isOnThisMachine: !isClientRemote)
     }
 
-    private func neighbourAddress() async -> String? {
-        let peers = dialer.livePeers.filter {
-            $0.state == .alive && !$0.load.isDraining && !$0.metadata.capabilities.contains(.untrusted)
-        }
-        guard let peer = peers.first(where: { $0.id > dialer.selfID }) ?? peers.first else { return nil }
+    private func address(of peer: Member) async -> String? {
         if let known = neighbour.withLock(\.self), known.id == peer.id, .now - known.queriedAt < Self.addressTTL {
             return known.address
         }

@@ -21,7 +21,7 @@ package struct DashboardRoutes: Sendable {
     ]
     /// The interval at which a log stream sends a zero byte, so that the server does not close it as idle.
     private static let keepaliveInterval = Duration.seconds(10)
-    /// The number of finished builds that the dashboard lists, and that it searches.
+    /// The number of finished builds in a short list, and in the list for statistics and searches.
     private static let buildsMax = (listed: 50, searched: 500)
     /// The number of saved images that the dashboard lists.
     private static let imagesMax = 200
@@ -58,7 +58,8 @@ package struct DashboardRoutes: Sendable {
             return await records.timeline(of: build).map { Self.lines(.bytes($0)) }
                 ?? .text("no live node has a record of this build", status: 404)
         case "/live/images": return Self.lines(.bytes(await savedImages()))
-        case "/live/why": return Self.lines(.bytes(await records.why(of: build, step: step)))
+        case "/live/why": return await Self.json { try await records.why(of: build, step: step) }
+        case "/live/explain": return await Self.json { try await records.explain(build) }
         case "/live/log" where !step.isEmpty: return Self.lines(.stream { try await log(build, step, to: $0) })
         default: return nil
         }
@@ -66,7 +67,9 @@ package struct DashboardRoutes: Sendable {
 
     /// Returns the totals and the newest of the visible images, as a JSON object.
     private func savedImages() async -> [UInt8] {
-        let visible = await images.index.images(below: viewer.scope).filter { viewer.sees($0.scope) }
+        let visible = await images.index.images(below: viewer.otherScopes.isEmpty ? viewer.scope : .root).filter {
+            viewer.sees($0.scope)
+        }
         let sizes = Dictionary(visible.flatMap(\.blobs).map { ($0.digest, $0.size) }) { first, _ in first }
         let newest = visible.prefix(Self.imagesMax).map { image in
             var line = ItemLine("")
@@ -86,6 +89,10 @@ package struct DashboardRoutes: Sendable {
         return answer.object
     }
 
+    private static func json(_ query: () async throws -> [UInt8]) async -> HTTPServerResponse {
+        do { return lines(.bytes(try await query())) } catch { return .text("\(error)", status: 404) }
+    }
+
     private static func lines(_ body: HTTPServerResponse.Body) -> HTTPServerResponse {
         HTTPServerResponse(type: "text/plain; charset=utf-8", headers: headers, body: body)
     }
@@ -102,7 +109,8 @@ package struct DashboardRoutes: Sendable {
     }
 
     private func events(to stream: ResponseStream) async throws {
-        try await stream.write("@ \(viewer.scope) scope\n")
+        let scopes = ([viewer.scope] + viewer.otherScopes).map(\.description)
+        try await stream.write("@ \(scopes.joined(separator: ",")) scope\n")
         do { try await cluster.watch(for: viewer) { try await stream.write($0) } } catch {
             try Task.checkCancellation()
             try await stream.write("! \(error)\n")

@@ -12,7 +12,7 @@ extension PeerService {
 /// A node's dashboard service: it publishes the node's state to peers, and streams the whole cluster's state to
 /// viewers.
 package final class DashboardService: NodeComponent {
-    /// The interval between writes of the savings, which bounds what a crash loses.
+    /// The interval at which finished builds expire.
     private static let maintenanceInterval = Duration.seconds(60)
     /// The timeout for a peer's request.
     private static let requestTimeout = Duration.seconds(10)
@@ -34,19 +34,17 @@ package final class DashboardService: NodeComponent {
     package var cluster: any DashboardStream { all }
 
     /// Returns the URL at which a client can open the dashboard, or nil if the node knows none.
-    package func url(isClientRemote: Bool) -> String? { builds.links.ownAddress(isClientRemote: isClientRemote) }
+    package func url(isClientRemote: Bool) async -> String? {
+        await builds.links.address(forBuild: false, isClientRemote: isClientRemote)
+    }
 
     package func register(in services: inout PeerServiceRegistry) {
         services.register(.live) { stream, _ in try await self.serve(stream) }
     }
 
-    /// Periodically expires old builds and writes the savings, until the task is cancelled.
+    /// Periodically expires old builds, until the task is cancelled.
     package func run() async {
-        while (try? await Task.sleep(for: Self.maintenanceInterval)) != nil {
-            builds.expire()
-            builds.savings.write()
-        }
-        builds.savings.write()
+        while (try? await Task.sleep(for: Self.maintenanceInterval)) != nil { builds.expire() }
     }
 
     /// Serves one stream of the `live` peer service.
@@ -62,13 +60,12 @@ package final class DashboardService: NodeComponent {
                 group.addTask { _ = try await stream.receive() }
                 try await group.next()
             }
-        case .costs(let costs) where costs.keys.count <= SavingsStore.keysMax:
-            let milliseconds = try costs.keys.map { builds.savings.milliseconds(of: try PeerMessage.digest($0)) }
-            try await stream.send(Peerbuild_Peer_V1_LiveResponse.with { $0.milliseconds = milliseconds })
+        // Only nodes of version 0.2.0 ask, and an empty list means that the costs are unknown.
+        case .costs: try await stream.send(Peerbuild_Peer_V1_LiveResponse())
         case .address:
             let address = builds.links.own?.address ?? ""
             try await stream.send(Peerbuild_Peer_V1_LiveResponse.with { $0.address = address })
-        case .costs, nil: throw PeerCallError.malformed("an invalid dashboard request")
+        case nil: throw PeerCallError.malformed("an invalid dashboard request")
         }
         await stream.finish()
     }

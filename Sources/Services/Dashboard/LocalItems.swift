@@ -6,7 +6,7 @@ package import Interfaces
 internal import Synchronization
 internal import Tasks
 
-/// The dashboard lines about this node: its builds, transfers, disk and savings.
+/// The dashboard lines about this node: its builds, transfers and disk.
 ///
 /// The lines exist only while there are subscribers. It samples the builds' state, so builds never wait for it.
 final class LocalItems: Sendable {
@@ -61,15 +61,14 @@ final class LocalItems: Sendable {
         var (timelines, pulls, samples) = (TimelineTracker(), [RecentPulls.Pull](), 0)
         while subscribers.hasSubscribers {
             defer { samples += 1 }
-            let lines =
-                samples.isMultiple(of: Self.samplesPerSnapshot) ? [await node.healthLine(), builds.savings.line] : []
+            let health = samples.isMultiple(of: Self.samplesPerSnapshot) ? await node.healthLine() : nil
             // Read the running builds first. A build that ends meanwhile is then in both lists, never in neither.
             let running = node.timelines
             let (all, recent) = (running + builds.finished, node.pulls.pulls)
             tables.withLock { tables in
                 tables.count += 1
                 var table = tables.current.take() ?? ItemTable(number: tables.count)
-                for line in lines { table.set(line.bytes, for: line.key) }
+                if let health { table.set(health.bytes, for: health.key) }
                 if recent != pulls { show(recent, after: exchange(&pulls, with: recent), in: &table) }
                 timelines.show(all, in: &table)
                 tables.current = table

@@ -37,6 +37,12 @@ static const unsigned char graph_js[] = {
 static const unsigned char step_js[] = {
 #embed "site/step.js"
 };
+static const unsigned char account_js[] = {
+#embed "site/account.js"
+};
+static const unsigned char statistics_js[] = {
+#embed "site/statistics.js"
+};
 
 static const struct {
     const char *name;
@@ -54,6 +60,8 @@ static const struct {
     {"build.js", build_js, sizeof build_js},
     {"graph.js", graph_js, sizeof graph_js},
     {"step.js", step_js, sizeof step_js},
+    {"account.js", account_js, sizeof account_js},
+    {"statistics.js", statistics_js, sizeof statistics_js},
 };
 
 const unsigned char *peerbuild_dashboard_file(const char *name, size_t *count) {

@@ -1,5 +1,4 @@
 package import ClusterModel
-package import OCI
 
 /// The dashboard's view of one running or finished build.
 package struct BuildTimeline: Sendable, Hashable {
@@ -77,6 +76,6 @@ package struct BuildTimeline: Sendable, Hashable {
 package protocol BuildObserver: Sendable {
     /// Returns the URL of the build in the dashboard, or nil if its client could open none.
     func link(to reference: String, isClientRemote: Bool) async -> String?
-    /// Receives a build's final timeline, and the sizes of the blobs of the base images that it needed.
-    func ended(_ timeline: BuildTimeline, imageBlobs: [Digest: Int64])
+    /// Receives a build's final timeline.
+    func ended(_ timeline: BuildTimeline)
 }

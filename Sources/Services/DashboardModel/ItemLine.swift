@@ -48,6 +48,11 @@ package struct ItemLine: Sendable {
     /// Adds the objects of other lines as a list, unless it is empty.
     package mutating func add(_ name: String, objects: [ItemLine]) { add(name, list: objects.map(\.object)) }
 
+    /// Adds the `object` of another line that was stored as text, unless it is nil.
+    package mutating func add(_ name: String, object: String?) {
+        if let object { add(name, json: object.utf8.filter { $0 >= 0x20 }) }
+    }
+
     private mutating func add(_ name: String, list: [[UInt8]]) {
         guard !list.isEmpty else { return }
         add(name, json: [UInt8(ascii: "[")] + list.joined(separator: [UInt8(ascii: ",")]) + [UInt8(ascii: "]")])

@@ -153,8 +153,8 @@ extension ItemTable.Changes {
 
     /// Returns the lines that a viewer may see, without their scope prefixes.
     ///
-    /// Every viewer sees the members and their health, as in `peerbuild status`. Savings and transfers are in the root
-    /// scope, because they result from the builds of all scopes.
+    /// Every viewer sees the members and their health, as in `peerbuild status`. Transfers are in the root scope,
+    /// because they result from the builds of all scopes.
     package func lines(for viewer: BuildViewer) -> [[UInt8]] {
         lines.compactMap { line in
             if line.starts(with: "m/".utf8) || line.starts(with: "n\t".utf8) { return line }

@@ -66,7 +66,7 @@ package struct StepTimeline: Sendable, Hashable {
         // The report has this outcome until it is updated, shortly after the step ends.
         case .cachedLocal, .failed, .unfinished: return progress.isCached ? .here : .ran
         case .cachedPeer: return .peer
-        case nil: return progress.isCached ? .cached : .ran
+        case .cached, nil: return progress.isCached ? .cached : .ran
         }
     }
 

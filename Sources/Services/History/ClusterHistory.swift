@@ -64,6 +64,7 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
 
     package func register(in services: inout PeerServiceRegistry) {
         services.register(.history) { [server] in try await server.serve($0, from: $1) }
+        services.register(.buildReport) { [server] stream, _ in try await server.sendReport(on: stream) }
     }
 
     // MARK: Builds of this node
@@ -338,6 +339,11 @@ extension ClusterHistory: ClusterBuilds {
             return try await peers.follow(reference, created: created, write)
         }
         try await builds.follow(reference, created: created, write)
+    }
+
+    package func report(of reference: String, created: Int64) async -> [UInt8]? {
+        if let report = await own.builds?.report(of: reference, created: created) { return report }
+        return await peers.report(of: reference, created: created)
     }
 
     package func cancel(_ reference: String, in scope: CacheScope) async -> Bool {

@@ -157,6 +157,20 @@ struct HistoryClient: Sendable {
         }
     }
 
+    /// Returns the report of a build that another node coordinates; nil if none answers with one.
+    func report(of reference: String, created: Int64) async -> [UInt8]? {
+        let answers = await dialer.ask(dialer.livePeerIDs, .buildReport, timeout: Self.responseTimeout) { _, stream in
+            try await stream.send(HistoryRequest.Build.with { ($0.reference, $0.time) = (reference, created) })
+            var report: [UInt8] = []
+            while let piece = try await stream.receive() {
+                report += piece
+                guard report.count <= Self.replicaBytesMax else { throw PeerCallError.malformed("too large a report") }
+            }
+            return report
+        }
+        return answers.map(\.answer).first { !$0.isEmpty }
+    }
+
     /// Returns the client addresses of some nodes that are not draining, chosen at random so that builds spread.
     func clientAddresses() async -> [(id: String, address: String)] {
         let candidates = dialer.livePeers.filter { !$0.load.isDraining && dialer.mayGetCredentials($0.id) }

@@ -13,6 +13,8 @@ internal import Tasks
 extension PeerService {
     /// Queries and replicates build records.
     package static let history = Self("history")
+    /// Sends the report of a running build, in pieces.
+    static let buildReport = Self("build-report")
 }
 
 /// The server side of the `history` service.
@@ -81,14 +83,24 @@ final class HistoryServer: Sendable {
         await stream.finish()
     }
 
+    /// Serves one call of the `buildReport` service; only the build's coordinator sends anything.
+    func sendReport(on stream: any PeerStream) async throws {
+        let build = try await stream.receive(HistoryRequest.Build.self, timeout: Self.idleTimeout)
+        try await Self.send(
+            pieces: await own.builds?.report(of: build.reference, created: build.time) ?? [], on: stream)
+        await stream.finish()
+    }
+
+    private static func send(pieces bytes: [UInt8], on stream: any PeerStream) async throws {
+        for start in stride(from: 0, to: bytes.count, by: HistoryClient.chunkBytesMax) {
+            try await stream.send(Array(bytes[start...].prefix(HistoryClient.chunkBytesMax)))
+        }
+    }
+
     private func send(logOf reference: String, created: Int64, on stream: any PeerStream) async throws {
         guard let builds = own.builds else { throw PeerCallError.ended }
         try await firstToEnd {
-            try await builds.follow(reference, created: created) { log in
-                for start in stride(from: 0, to: log.count, by: HistoryClient.chunkBytesMax) {
-                    try await stream.send(Array(log[start...].prefix(HistoryClient.chunkBytesMax)))
-                }
-            }
+            try await builds.follow(reference, created: created) { try await Self.send(pieces: $0, on: stream) }
             try await stream.send([])
             await stream.finish()
         } or: {

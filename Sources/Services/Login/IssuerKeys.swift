@@ -23,7 +23,7 @@ package actor IssuerKeys {
     /// How long keys stay in use while their issuer is down.
     private static let ageMax = Duration.seconds(86_400)
     private static let fetchTimeout = Duration.seconds(8)
-    private static let documentBytesMax = 1 << 20
+    static let documentBytesMax = 1 << 20
 
     private let fetches: SingleFlight<LoginRule.Issuer, Void>
     private let logger: Logger
@@ -73,19 +73,23 @@ package actor IssuerKeys {
         }
     }
 
-    /// Follows OpenID Connect Discovery §4.
+    /// Returns an issuer's discovery document (OpenID Connect Discovery §4).
+    static func discover(_ issuer: LoginRule.Issuer, with client: HTTPClient) async throws -> JSONValue {
+        let base = issuer.url.hasSuffix("/") ? issuer.url : issuer.url + "/"
+        let document = try await get(base + ".well-known/openid-configuration", of: issuer, with: client)
+        guard document["issuer"]?.string == issuer.url else {
+            let named = ClientIdentity.escaped(document["issuer"]?.string ?? "")
+            throw LoginError.unavailable("its discovery document names the issuer \"\(named)\"")
+        }
+        return document
+    }
+
     private static func fetch(_ issuer: LoginRule.Issuer) async throws -> [JSONValue] {
         let client = HTTPClient()
         defer { client.shutdown() }
         var url = issuer.keysURL
-        if url == nil {
-            let base = issuer.url.hasSuffix("/") ? issuer.url : issuer.url + "/"
-            let document = try await get(base + ".well-known/openid-configuration", of: issuer, with: client)
-            if document["issuer"]?.string == issuer.url { url = document["jwks_uri"]?.string }
-        }
-        guard let url, isSecure(url) else {
-            throw LoginError.unavailable("its discovery document names another issuer, or no jwks_uri with https")
-        }
+        if url == nil { url = try await discover(issuer, with: client)["jwks_uri"]?.string }
+        guard let url, isSecure(url) else { throw LoginError.unavailable("it names no jwks_uri with https") }
         guard let keys = try await get(url, of: issuer, with: client)["keys"]?.elements else {
             throw LoginError.unavailable("\(url) is not a JSON Web Key Set")
         }
@@ -119,7 +123,7 @@ package actor IssuerKeys {
     }
 
     /// Reads a file at each use, because Kubernetes replaces tokens.
-    private static func read(_ path: String) throws -> [UInt8] {
+    static func read(_ path: String) throws -> [UInt8] {
         guard let data = FileManager.default.contents(atPath: path) else {
             throw LoginError.unavailable("\(path) cannot be read")
         }

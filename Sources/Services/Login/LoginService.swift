@@ -23,7 +23,7 @@ package final class LoginService: NodeComponent {
     static let tokensPerMinute = 600
     static let guestsPerMinute = 30
     /// Longer than a fetch of an issuer's keys; two attempts are shorter than the HTTP server's timeout.
-    private static let forwardTimeout = Duration.seconds(12)
+    static let forwardTimeout = Duration.seconds(12)
     private static let forwardAttempts = 2
     /// The claims that the audit log records.
     private static let auditedClaims = [
@@ -31,13 +31,13 @@ package final class LoginService: NodeComponent {
         "build_number", "preferred_username",
     ]
 
-    private let settings: LoginSettings
-    private let policies: ScopePolicies
-    private let sign: CertificateSigner?
+    let settings: LoginSettings
+    let policies: ScopePolicies
+    let sign: CertificateSigner?
     private let hasClusterKey: Bool
-    private let dialer: any PeerDialer
-    private let isRevoked: @Sendable (_ identity: String) -> Bool
-    private let keys: IssuerKeys
+    let dialer: any PeerDialer
+    let isRevoked: @Sendable (_ identity: String) -> Bool
+    let keys: IssuerKeys
     private let limit = Mutex(LoginRateLimit())
     private let auditLog: Logger
 
@@ -72,32 +72,39 @@ package final class LoginService: NodeComponent {
         let credentials = http.headers["authorization"]?.split(separator: " ") ?? []
         if credentials.count == 2, credentials[0].lowercased() == "bearer" { request.token = String(credentials[1]) }
 
-        let allowed = request.isGuest ? Self.guestsPerMinute : Self.tokensPerMinute
-        let source = "\(request.isGuest) " + http.address[..<(http.address.lastIndex(of: ":") ?? http.address.endIndex)]
-        let count = limit.withLock { $0.count(source, at: Int(Date().timeIntervalSince1970)) }
-        guard count <= allowed else {
-            let reason = "more than \(allowed) logins in a minute from this address; try again later"
-            if count == allowed + 1 { audit("denied", .anonymous, request, ["reason": reason]) }
-            var response = HTTPServerResponse.text(reason, status: 429)
-            response.headers["Retry-After"] = "20"
-            return response
+        if let refusal = limitRate(of: http, kind: request.isGuest ? "guests" : "tokens") { return refusal }
+        guard sign == nil else {
+            let response = await serve(request)
+            return .text(response.text, status: Int(response.status))
         }
-        let response = sign == nil ? await forward(request) : await serve(request)
-        return .text(response.text, status: Int(response.status))
+        return await forward { [request] peer in
+            let response: Response = try await dialer.call(.login, at: peer, request, timeout: Self.forwardTimeout)
+            return .text(response.text, status: Int(response.status))
+        }
     }
 
-    private func forward(_ request: Request) async -> Response {
+    /// Counts a request among those of its kind and address, and returns the response if there are too many.
+    func limitRate(of http: HTTPServerRequest, kind: String) -> HTTPServerResponse? {
+        let allowed = kind == "guests" ? Self.guestsPerMinute : Self.tokensPerMinute
+        let source = "\(kind) " + http.address[..<(http.address.lastIndex(of: ":") ?? http.address.endIndex)]
+        let count = limit.withLock { $0.count(source, at: Int(Date().timeIntervalSince1970)) }
+        guard count > allowed else { return nil }
+        let reason = "more than \(allowed) logins in a minute from this address; try again later"
+        if count == allowed + 1 { audit("denied", http.path, .anonymous, from: http.address, ["reason": reason]) }
+        var response = HTTPServerResponse.text(reason, status: 429)
+        response.headers["Retry-After"] = "20"
+        return response
+    }
+
+    /// Returns the response of a member that has the CA's key.
+    func forward(_ call: (PeerID) async throws -> HTTPServerResponse) async -> HTTPServerResponse {
         // Without a cluster key, any program on this machine could join and collect tokens.
         let signers = dialer.livePeers.filter { hasClusterKey && $0.metadata.capabilities.contains(.login) }
         for peer in signers.shuffled().prefix(Self.forwardAttempts) {
-            let response = try? await dialer.call(
-                .login, at: peer.id, request, timeout: Self.forwardTimeout, returning: Response.self)
-            if let response { return response }
+            if let response = try? await call(peer.id) { return response }
         }
-        return .with {
-            $0.status = 503
-            $0.text = "no reachable node of this cluster issues certificates; start one with --login-ca-key"
-        }
+        return .text(
+            "no reachable node of this cluster issues certificates; start one with --login-ca-key", status: 503)
     }
 
     /// Decides a login with this node's rules, and records the outcome.
@@ -109,20 +116,28 @@ package final class LoginService: NodeComponent {
             guard !isRevoked(identity.name) else { throw .denied(identity.revocation) }
             let certificate = try sign(identity, Array(request.publicKey), Int(settings.lifetime.components.seconds))
             details["scope"] = identity.scope.description
-            audit("succeeded", identity, request, details)
+            audit("succeeded", AccessRules.loginPath, identity, from: request.remote, details)
             return .with { ($0.status, $0.text) = (200, certificate) }
         } catch {
-            details["reason"] = error.description
-            let (status, outcome): (UInt32, String) =
-                switch error {
-                case .malformed: (400, "denied")
-                case .denied: (403, "denied")
-                case .unavailable: (503, "failed")
-                }
-            audit(outcome, identity, request, details)
-            // The rules of nodes can differ, and the client does not choose the one that decides.
-            return .with { ($0.status, $0.text) = (status, "\(error) (node \(dialer.name(of: dialer.selfID)))") }
+            let (status, text) = refuse(error, AccessRules.loginPath, identity, from: request.remote, details)
+            return .with { ($0.status, $0.text) = (UInt32(status), text) }
         }
+    }
+
+    /// Records a refusal, and returns the HTTP status and the text for the client.
+    func refuse(
+        _ error: LoginError, _ path: String, _ identity: ClientIdentity, from address: String,
+        _ details: [String: String]
+    ) -> (status: Int, text: String) {
+        let (status, outcome) =
+            switch error {
+            case .malformed: (400, "denied")
+            case .denied: (403, "denied")
+            case .unavailable: (503, "failed")
+            }
+        audit(outcome, path, identity, from: address, details.merging(["reason": error.description]) { $1 })
+        // The rules of nodes can differ, and the client does not choose the one that decides.
+        return (status, "\(error) (node \(dialer.name(of: dialer.selfID)))")
     }
 
     private func guest() throws(LoginError) -> ClientIdentity {
@@ -178,10 +193,12 @@ package final class LoginService: NodeComponent {
                 + "\(LoginRule.mismatch(of: token, with: settings.rules)); ask an administrator for one")
     }
 
-    private func audit(_ outcome: String, _ identity: ClientIdentity, _ request: Request, _ details: [String: String]) {
+    func audit(
+        _ outcome: String, _ path: String, _ identity: ClientIdentity, from address: String, _ details: [String: String]
+    ) {
         let fields = [
             "identity": ClientIdentity.escaped(identity.name), "role": identity.role.rawValue,
-            "remote": ClientIdentity.escaped(request.remote), "method": AccessRules.loginPath, "outcome": outcome,
+            "remote": ClientIdentity.escaped(address), "method": path, "outcome": outcome,
         ]
         auditLog.log(
             level: outcome == "succeeded" ? .notice : .warning, "audit",

@@ -66,6 +66,8 @@ enum TeamsSandbox {
             export PEERBUILD_ID_TOKEN=$text.$(printf %s "$text" | openssl dgst -sha256 -sign ~/signer.pem | encode)
         }
         job shop 1001 pull_request pull/7/merge
+        # An administrator runs these on the node, without the job's context.
+        peerbuild() { case $1 in cert | explain) PEERBUILD_CONTEXT=default command peerbuild "$@" ;; *) command peerbuild "$@" ;; esac; }
         mkdir checkout
         for blob in base/blobs/sha256/*; do tar -xf "$blob" -C checkout 2>/dev/null || true; done
         cd checkout

@@ -50,7 +50,9 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
     func start(_ arguments: [String], environment: [String: String] = [:], as name: String? = nil) throws -> Command {
         count += 1
         let files = path + "/" + (name ?? "command\(count)")
-        let command = try Command(arguments, environment: environment, files: files)
+        // Commands such as `init` and `login` save a context, which must not reach the user or other tests.
+        let own = ["PEERBUILD_CONTEXT_DIR": path + "/contexts"].merging(environment) { $1 }
+        let command = try Command(arguments, environment: own, files: files)
         commands.append(command)
         return command
     }

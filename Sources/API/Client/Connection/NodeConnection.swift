@@ -162,6 +162,8 @@ package struct UnreachableError: Error, Sendable, CustomStringConvertible {
     }
 
     package let failures: [Failure]
+    /// Replaces the advice to start a node.
+    package var remedy: String?
 
     /// Whether the user lacks permission for one of the sockets.
     package var isDenied: Bool { failures.contains(where: \.isDenied) }
@@ -177,7 +179,7 @@ package struct UnreachableError: Error, Sendable, CustomStringConvertible {
             return "you have no permission to use the node's socket \(path); run the command with sudo, or \(remedy)"
         }
         return "no node reachable: " + failures.map { "\($0.address) (\($0.reason))" }.joined(separator: ", ")
-            + "; start one with `peerbuild node`, or select another with --addr or PEERBUILD_HOST"
+            + "; " + (remedy ?? "start one with `peerbuild node`, or select another with --addr or PEERBUILD_HOST")
     }
 }
 

@@ -4,6 +4,7 @@ package import ClusterModel
 internal import GRPCCore
 package import Interfaces
 internal import Protos
+internal import SwiftProtobuf
 internal import Synchronization
 
 /// The builds of this node, by reference.
@@ -120,7 +121,7 @@ package final class BuildRegistry: Sendable {
     }
 }
 
-/// Serves this node's builds to `attach` and `cancel` on any node.
+/// Serves this node's builds to `attach`, `explain` and `cancel` on any node.
 extension BuildRegistry: RunningBuilds {
     package func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws {
         // The caller has checked the history entry, which `created` ties to the build.
@@ -128,6 +129,11 @@ extension BuildRegistry: RunningBuilds {
         guard build.recording?.created == created else { throw BuildError("build \(reference) has been restarted") }
         try await StatusStream.write(try await build.handle.events()) { try await write(try StatusLog.encoded($0)) }
         try await build.waitUntilEnded()
+    }
+
+    package func report(of reference: String, created: Int64) async -> [UInt8]? {
+        let build = try? await build(reference, within: .zero) { $0.recording?.created == created }
+        return try? build?.handleIfBegun.map { try ReportQuery.response($0.report).serializedBytes() }
     }
 
     @discardableResult

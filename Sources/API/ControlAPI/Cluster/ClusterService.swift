@@ -10,6 +10,8 @@ internal import SwiftProtobuf
 /// `peerbuild.v1.Cluster`: serves `peerbuild status`, `explain`, `drain`, `leave` and related commands.
 struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     let cluster: any ClusterView
+    let history: any BuildHistory
+    let running: any RunningBuilds
     let authorizer: ClientAuthorizer
     let requiresCertificates: Bool
 
@@ -35,32 +37,19 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         request: Peerbuild_V1_ExplainRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_ExplainResponse {
         let viewer = try context.viewer
-        guard let report = await cluster.report(ofBuild: request.ref.isEmpty ? nil : request.ref, for: viewer) else {
-            throw RPCError(
-                code: .notFound,
-                message: request.ref.isEmpty
-                    ? "this node has not built anything yet"
-                    : "build \(request.ref) is not known to this node; ask the node that it was submitted to")
+        // A build that has failed here may have failed over, and the newest build may be that of any node.
+        let own = await cluster.report(ofBuild: request.ref.isEmpty ? nil : request.ref, for: viewer)
+        var response = own.map(ReportQuery.response) ?? .init()
+        if own?.hasFailed != false || request.ref.isEmpty {
+            let query = ReportQuery(history: VisibleHistory(history, to: viewer), running: running)
+            do { response = try await query.answer(for: request.ref) } catch {
+                guard own != nil else { throw RPCError(code: .notFound, message: error.message) }
+            }
         }
         let members = await cluster.members()
-        return .with { response in
-            response.coordinatorSlots = members.first(where: \.isSelf)?.slots ?? 0
-            response.nodes = UInt32(clamping: members.count { $0.state == "alive" || $0.state == "suspect" })
-            response.ref = report.reference
-            response.coordinator = report.coordinator
-            response.vertices = report.vertices.map { Self.message($0, of: report) }
-            let moved = report.moved
-            response.bytesPulled = UInt64(clamping: moved.pulled)
-            response.bytesDeduplicated = UInt64(clamping: moved.deduplicated)
-            response.bytesResumed = UInt64(clamping: moved.resumed)
-            response.bytesLeftOut = UInt64(clamping: moved.leftOut)
-            response.registryBytes = UInt64(clamping: moved.registry)
-            response.bytesPrefetched = UInt64(clamping: moved.prefetched)
-            response.bytesServed = Self.served(moved, of: report)
-            response.executed = UInt32(clamping: report.vertices.count { $0.outcome == .executed })
-            response.cached = UInt32(
-                clamping: report.vertices.count { $0.outcome == .cachedLocal || $0.outcome == .cachedPeer })
-        }
+        response.coordinatorSlots = members.first { $0.name == response.coordinator }?.slots ?? 0
+        response.nodes = UInt32(clamping: members.count { $0.state == "alive" || $0.state == "suspect" })
+        return response
     }
 
     func drain(
@@ -160,11 +149,12 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         authorizer.audit(
             "succeeded", context.descriptor.fullyQualifiedMethod, by: client, from: context.remotePeer,
             target: "\(purpose.rawValue):\(scope)")
+        let dashboardURL = request.dashboard ? await cluster.dashboardURL(isClientRemote: context.isRemote) : nil
         return .with {
             ($0.token, $0.scope, $0.expires) = (text, scope.description, Int64(token.expiry))
             ($0.shortened, $0.required) = (token.expiry < now + seconds, requiresCertificates)
             $0.registries = cluster.registryHosts
-            $0.dashboardURL = cluster.dashboardURL(isClientRemote: context.isRemote) ?? ""
+            $0.dashboardURL = dashboardURL ?? ""
         }
     }
 
@@ -186,51 +176,6 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     {
         do { return try await body() } catch let error where !(error is RPCError || error is CancellationError) {
             throw RPCError(code: code, message: "\(error)")
-        }
-    }
-
-    /// The served bytes by node name; nodes with equal names are summed.
-    private static func served(_ moved: TransferredBytes, of report: BuildReport) -> [String: UInt64] {
-        Dictionary(moved.served.map { (report.servers[$0] ?? $0.name(\.description), UInt64(clamping: $1)) }) {
-            $0 &+ $1
-        }
-    }
-
-    private static func message(
-        _ vertex: BuildReport.Vertex, of report: BuildReport
-    ) -> Peerbuild_V1_VertexReport {
-        .with {
-            $0.digest = vertex.digest
-            $0.name = vertex.name
-            $0.node = vertex.node
-            $0.outcome = vertex.outcome.rawValue
-            $0.seconds = vertex.seconds
-            $0.bytesPulled = UInt64(clamping: vertex.moved.pulled)
-            $0.bytesDeduplicated = UInt64(clamping: vertex.moved.deduplicated)
-            $0.bytesResumed = UInt64(clamping: vertex.moved.resumed)
-            $0.bytesLeftOut = UInt64(clamping: vertex.moved.leftOut)
-            $0.registryBytes = UInt64(clamping: vertex.moved.registry)
-            $0.bytesPrefetched = UInt64(clamping: vertex.moved.prefetched)
-            $0.bytesServed = served(vertex.moved, of: report)
-            $0.attempts = UInt32(clamping: max(vertex.attempts, vertex.starts.count))
-            $0.starts = vertex.starts.map { start in
-                .with {
-                    $0.node = start.nodeName
-                    $0.cause = start.cause?.rawValue ?? ""
-                    $0.cacheMounts = start.branches
-                }
-            }
-            $0.cpuSeconds = vertex.usage?.cpuSeconds ?? 0
-            $0.peakMemoryBytes = UInt64(clamping: vertex.usage?.peakBytes ?? 0)
-            $0.shortOf = vertex.usage?.shortages ?? []
-            $0.candidates = vertex.candidates.map { candidate in
-                .with {
-                    $0.node = candidate.node
-                    $0.queueDelaySeconds = candidate.queueDelaySeconds
-                    $0.bytesToPull = UInt64(clamping: candidate.bytesToPull)
-                    $0.scoreSeconds = candidate.scoreSeconds
-                }
-            }
         }
     }
 }

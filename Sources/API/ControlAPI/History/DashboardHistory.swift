@@ -3,6 +3,7 @@ internal import DashboardModel
 internal import Interfaces
 internal import OCI
 internal import Protos
+internal import SwiftProtobuf
 
 /// Reads the history for the dashboard.
 struct DashboardHistory: DashboardHistoryReader {
@@ -29,20 +30,12 @@ struct DashboardHistory: DashboardHistoryReader {
         return await history.contents(of: blob) ?? Self.line(entry)
     }
 
-    func why(of reference: String, step: String) async -> [UInt8] {
-        var answer = ItemLine("")
-        do {
-            let step = try await CacheMissQuery(history: history).answer(step: step, build: reference).steps.first
-            let reasons = (step?.reasons ?? []).map { reason in
-                var object = ItemLine("")
-                object.add("text", reason.text)
-                object.add("origin", reason.origin)
-                return object
-            }
-            answer.add("against", step?.against)
-            answer.add("reasons", objects: reasons)
-        } catch { answer.add("error", "\(error)") }
-        return answer.object
+    func why(of reference: String, step: String) async throws -> [UInt8] {
+        try await CacheMissQuery(history: history).answer(step: step, build: reference).jsonUTF8Bytes()
+    }
+
+    func explain(_ reference: String) async throws -> [UInt8] {
+        try await ReportQuery(history: history, running: running).answer(for: reference).jsonUTF8Bytes()
     }
 
     func log(
@@ -69,6 +62,8 @@ struct DashboardHistory: DashboardHistoryReader {
         (summary.ended, summary.error) = (entry.completed, record.hasError ? record.error.message : nil)
         (summary.total, summary.cached) = (Int(record.numTotalSteps), Int(record.numCachedSteps))
         (summary.completed, summary.scope) = (Int(record.numCompletedSteps), entry.scope)
-        return summary.line.bytes + [UInt8(ascii: "\n")]
+        var line = summary.line
+        line.add("measured", object: record.exporterResponse[ReportQuery.measurementsKey])
+        return line.bytes + [UInt8(ascii: "\n")]
     }
 }

@@ -33,7 +33,7 @@ struct HistoryFilter: Sendable {
     /// Returns nanoseconds for `duration`, and seconds since 1970 for the times.
     private static func bound(of field: String, _ text: String, now: Int64) throws(FilterError) -> Int64? {
         guard orderedFields.contains(field) else { return nil }
-        if let duration = GoDuration.nanoseconds(text) {
+        if let duration = GoDuration.nanoseconds(text, allowsDays: true) {
             return field == "duration" ? duration : (now &- duration) / 1_000_000_000
         }
         guard field != "duration" else { throw FilterError("invalid duration \(text); use a value such as 1m30s") }

@@ -103,6 +103,7 @@ final class HistoryRecording: Sendable {
         let status = error.map { RecordedError.status(of: $0) }
         await part("the log", &draft) { try await self.addEvents(to: &$0, completed: completed, status?.message) }
         await part("the timeline", &draft) { try self.addTimeline(to: &$0) }
+        await part("the report", &draft) { try self.addReport(to: &$0) }
         if let status { await part("the error", &draft) { try self.add(status, to: &$0) } }
         await part("the lineage", &draft) { try self.addLineage(to: &$0) }
         await part("the step inputs", &draft) { try await self.addInputs(to: &$0) }
@@ -202,6 +203,14 @@ final class HistoryRecording: Sendable {
         guard let blob = try build.timelineText.map(write) else { return }
         draft.add(blob)
         draft.record.exporterResponse[DashboardHistory.timelineKey] = blob.digest.description
+    }
+
+    private func addReport(to draft: inout Draft) throws {
+        let report = build.report
+        let blob = try write(try ReportQuery.response(report).serializedBytes())
+        draft.add(blob)
+        draft.record.exporterResponse[ReportQuery.reportKey] = blob.digest.description
+        draft.record.exporterResponse[ReportQuery.measurementsKey] = ReportQuery.measurements(of: report)
     }
 
     private func add(_ status: Google_Rpc_Status, to draft: inout Draft) throws {

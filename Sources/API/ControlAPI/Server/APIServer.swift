@@ -97,7 +97,9 @@ package final class APIServer: Sendable {
                 logger: logger),
             ContentService(history: history),
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
-            ClusterService(cluster: cluster, authorizer: authorizer, requiresCertificates: tls?.authority != nil),
+            ClusterService(
+                cluster: cluster, history: history, running: running ?? builds, authorizer: authorizer,
+                requiresCertificates: tls?.authority != nil),
             BuildsService(
                 history: history, local: builds, cluster: running, nodes: cluster, live: live, gate: gate,
                 shutdown: shutdown,
@@ -142,7 +144,7 @@ package final class APIServer: Sendable {
         if let (text, purpose) = ClientAuthorizer.token(for: path, in: authorization) {
             guard let token = authorizer.cluster.verifyToken(text, for: purpose) else {
                 handshakes.log("HTTP request denied", client: address, reason: "no valid token", denying: path)
-                return "the dashboard link is not valid for this cluster"
+                return "the dashboard link or sign-in is not valid for this cluster, or has ended"
             }
             return authorizer.denial(of: path, needing: role, with: token, from: address)
         }

@@ -50,7 +50,9 @@ struct ClientAuthorizer: Sendable {
         _ identity: ClientIdentity, of method: String, from address: String, includesDescendants: Bool = true
     ) -> BuildViewer {
         let isAudited = Atomic(false)
-        return BuildViewer(identity.visibleScope, includesDescendants: includesDescendants) {
+        return BuildViewer(
+            identity.visibleScope, otherScopes: identity.otherScopes, includesDescendants: includesDescendants
+        ) {
             guard !isAudited.exchange(true, ordering: .relaxed) else { return }
             audit("denied", method, by: identity, from: address, level: .warning)
         }

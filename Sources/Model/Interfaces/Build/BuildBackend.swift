@@ -94,6 +94,8 @@ package protocol BuildHandle: AnyObject, Sendable {
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement]
     /// The build and its steps in the line format of `DashboardStream`; nil if the dashboard does not show the build.
     var timelineText: [UInt8]? { get }
+    /// Where its steps have run so far, and why.
+    var report: BuildReport { get }
     /// Returns the inputs of the steps' cache keys, once, after the build has ended.
     ///
     /// Nil if there are none or too many.

@@ -35,8 +35,8 @@ package protocol ClusterView: Sendable {
     func signToken(_ token: AccessToken, for purpose: AccessToken.Purpose) throws -> String
     /// Returns the token, which may have expired, if a member has signed the text for that purpose.
     func verifyToken(_ text: String, for purpose: AccessToken.Purpose) -> AccessToken?
-    /// Returns the URL at which a client can open this node's dashboard, or nil if the node knows none.
-    func dashboardURL(isClientRemote: Bool) -> String?
+    /// Returns the URL at which a client can open the dashboard, or nil if the node knows none.
+    func dashboardURL(isClientRemote: Bool) async -> String?
     /// The `HOST[:PORT]` names from which clients pull saved images.
     var registryHosts: [String] { get }
     /// Returns the report of a build that this node coordinated, by default the last one.
@@ -116,6 +116,8 @@ package struct BuildReport: Sendable, Hashable {
     package var exportMoved = TransferredBytes()
     /// Names of the nodes that served bytes.
     package var servers: [Holder: String] = [:]
+    /// Whether the build has ended here without a result, so that another coordinator may have continued it.
+    package var hasFailed = false
 
     /// The bytes transferred for all vertices and the export.
     package var moved: TransferredBytes { vertices.reduce(exportMoved) { $0 + $1.moved } }
@@ -159,11 +161,15 @@ package struct BuildReport: Sendable, Hashable {
         case loaded
         case cachedLocal = "cached-local"
         case cachedPeer = "cached-peer"
+        /// A later step was a cache hit, so no node was asked for this one.
+        case cached
         /// Another build of this node, or another node, was already running it.
         case merged
         case failed
         /// Still queued or running, or cancelled.
         case unfinished
+
+        package var isCached: Bool { self == .cachedLocal || self == .cachedPeer || self == .cached }
     }
 
     /// A node that was considered, with the terms of its score in seconds.

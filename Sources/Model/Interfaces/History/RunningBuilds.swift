@@ -1,6 +1,6 @@
 package import ClusterModel
 
-/// The running builds of one node or of the cluster, for `peerbuild attach` and `peerbuild cancel`.
+/// The running builds of one node or of the cluster, for `peerbuild attach`, `explain` and `cancel`.
 package protocol RunningBuilds: Sendable {
     /// Receives the next chunk of a build's log, in the format of the history record.
     typealias LogWriter = @Sendable ([UInt8]) async throws -> Void
@@ -12,6 +12,9 @@ package protocol RunningBuilds: Sendable {
     ///
     /// - Throws: if no coordinator has that build, the coordinator is lost, or `write` throws.
     func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws
+
+    /// Returns the serialized response of `peerbuild explain` so far; nil if no coordinator has that build.
+    func report(of reference: String, created: Int64) async -> [UInt8]?
 
     /// Asks every coordinator of that reference to cancel the build, if it is in `scope` or a descendant.
     ///

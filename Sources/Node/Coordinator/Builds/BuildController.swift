@@ -213,13 +213,11 @@ package final class BuildController: BuildBackend, NodeComponent {
 
     private func ended(_ build: Build) {
         jobs.cancel(Self.timeoutJob(of: build))
-        if let timeline = build.timeline {
-            observer.ended(timeline, imageBlobs: build.progress.updateTimeline { $0.imageBlobs })
-        }
+        if let timeline = build.timeline { observer.ended(timeline) }
         state.withLock { $0.running[build.request.reference] = nil }
         guard build.request.listing.isListed, !build.request.isDryRun else { return }
         jobs.start { Heap.trimIfBusy() }
-        let report = report(of: build)
+        let report = build.report
         let cached = build.progress.view(reference: report.reference, coordinator: name).cached
         usage.add(ScopeUsage(cacheHits: UInt64(cached)), to: build.request.identity.scope)
         coordinator.solver.records.meters.update { meters in
@@ -230,10 +228,6 @@ package final class BuildController: BuildBackend, NodeComponent {
             state.reports.append((report, build.request.identity.scope))
             if state.reports.count > Self.reportsMax { state.reports.removeFirst() }
         }
-    }
-
-    private func report(of build: Build) -> BuildReport {
-        build.progress.report(reference: build.request.reference, coordinator: name, name: coordinator.dialer.name(of:))
     }
 
     /// Fails all builds, and rejects new ones.
@@ -262,7 +256,7 @@ package final class BuildController: BuildBackend, NodeComponent {
         state.withLock { state in
             guard let reference, !reference.isEmpty else { return state.reports.last { viewer.sees($0.scope) }?.report }
             if let running = state.running[reference], viewer.mayAccess(running.request.identity.scope) {
-                return report(of: running)
+                return running.report
             }
             return state.reports.last { $0.report.reference == reference && viewer.mayAccess($0.scope) }?.report
         }

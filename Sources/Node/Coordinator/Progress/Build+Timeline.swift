@@ -25,30 +25,22 @@ extension Build {
 
     var timelineText: [UInt8]? { timeline?.text }
 
+    var report: BuildReport {
+        progress.report(
+            reference: request.reference, coordinator: node.dialer.name(of: node.dialer.selfID),
+            name: node.dialer.name(of:))
+    }
+
     /// Copies the solver's data into the timeline, before the solver forgets the build.
     func closeTimeline(failure: String?) async {
         guard isShown else { return }
         let outcomes = await node.solver.outcomes(for: id)
-        let hasImports = !imports.isEmpty
         progress.updateTimeline { notes in
-            var (blobs, others) = ([Digest: Int64](), Set<Digest>())
-            for (digest, outcome) in outcomes {
-                if notes.activities[digest]?.key == nil {
-                    notes.activities[digest, default: .init()].key = outcome.key?.digest
-                }
-                // A cache hit skips its image, whose blobs are then known only as the lowest layers of results. Those
-                // cannot be told from the blobs of a remote cache.
-                guard !hasImports || notes.kinds[digest] == .image else { continue }
-                for blob in outcome.result?.outputs.flatMap({ $0?.layers.compactMap(\.blob) ?? [] }) ?? [] {
-                    blobs[blob.digest] = max(0, blob.size)
-                    if notes.kinds[digest] == .source { others.insert(blob.digest) }
-                }
+            for (digest, outcome) in outcomes where notes.activities[digest]?.key == nil {
+                notes.activities[digest, default: .init()].key = outcome.key?.digest
             }
-            // A build without commands may need no layer of its images, and one that failed may not have come to them.
-            if failure == nil, notes.kinds.values.contains(.image), notes.kinds.values.contains(.run) {
-                notes.imageBlobs = blobs.filter { !others.contains($0.key) }
-            }
-            (notes.ended, notes.failure) = (UnixTime.now(), failure)
+            notes.ended = UnixTime.now()
+            notes.failure = failure
         }
     }
 }
@@ -60,8 +52,6 @@ struct TimelineNotes: Sendable {
     /// Nanoseconds since 1970.
     var ended: Int64?
     var failure: String?
-    /// The sizes of the blobs of the base images that the build needed.
-    var imageBlobs: [Digest: Int64] = [:]
 
     mutating func record(_ vertex: Vertex) {
         kinds[vertex.digest] =

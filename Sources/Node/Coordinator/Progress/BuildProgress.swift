@@ -188,11 +188,15 @@ package final class BuildProgress: Sendable {
                     report?.outcome = error.hasSuffix(BuildError.cancelledMessage) ? .unfinished : .failed
                 } else if state.vertices[digest]?.completed == nil, state.notes.activities[digest]?.queued != nil {
                     report?.outcome = .unfinished
+                } else if let vertex = state.vertices[digest], vertex.isCached, report?.outcome.isCached != true {
+                    // Progress output and the dashboard count every step before a cache hit as cached.
+                    report = BuildReport.Vertex(digest: "\(digest)", name: vertex.name, node: "", outcome: .cached)
                 }
                 return report
             }
             var report = BuildReport(reference: reference, coordinator: coordinator, vertices: vertices)
             report.exportMoved = state.exportMoved
+            report.hasFailed = state.notes.failure != nil
             return report
         }
         for holder in report.moved.served.keys { report.servers[holder] = holder.name(name) }

@@ -25,6 +25,7 @@ struct LoadReporter: NodeComponent {
     let capabilities: LocalCapabilities
     let machine: MachineSampler
     let platforms: [Platform]
+    let changedFiles: @Sendable () -> [String]
 
     func run() async {
         guard (try? await peers.cluster.waitUntilStarted()) != nil else { return }
@@ -35,7 +36,8 @@ struct LoadReporter: NodeComponent {
 
     func report() async {
         let node = capabilities.node
-        await peers.cluster.announce { $0.capabilities = node.capabilities }
+        let announced = node.capabilities.union(changedFiles().isEmpty ? [] : .configurationChanged)
+        await peers.cluster.announce { $0.capabilities = announced }
         let sample = await machine.sample()
         let load = slots.current
         let position = await peers.digests.position

@@ -76,10 +76,12 @@ extension Node: ClusterView {
     }
 
     package func verifyToken(_ text: String, for purpose: AccessToken.Purpose) -> AccessToken? {
-        peers.tokens.verify(text, for: purpose, at: PeerLinks.unixSeconds)
+        peers.tokens.verify(text, for: purpose, at: PeerLinks.unixSeconds).flatMap { signIns.hasEnded($0) ? nil : $0 }
     }
 
-    package func dashboardURL(isClientRemote: Bool) -> String? { dashboard.url(isClientRemote: isClientRemote) }
+    package func dashboardURL(isClientRemote: Bool) async -> String? {
+        await dashboard.url(isClientRemote: isClientRemote)
+    }
 
     package var registryHosts: [String] { settings.registryHosts(advertising: peers.address) }
 

@@ -113,6 +113,7 @@ struct NodeStatus: Sendable {
         if member.load.hasFoundCorruption { conditions.append("corruption-found") }
         if member.load.isDiskLow { conditions.append("disk-low") }
         if member.metadata.capabilities.contains(.noStepNetwork) { conditions.append("no-step-network") }
+        if member.metadata.capabilities.contains(.configurationChanged) { conditions.append("config-changed") }
         if let fault = member.load.fault { conditions += ["unable", fault.condition] }
         if member.load.keySet != keySet, member.loadAt != nil { conditions.append("key-set-differs") }
         return conditions
@@ -175,6 +176,9 @@ struct NodeStatus: Sendable {
             if cluster.stalls.blames(member) {
                 view.warnings.append(
                     "node \(member.name) is avoided because its transfers stall; \(StallMonitor.remedy)")
+            }
+            if member.metadata.capabilities.contains(.configurationChanged) {
+                view.warnings.append("the configuration of node \(member.name) has changed; restart it to apply that")
             }
             if member.id == peers.cluster.selfID, settings.worker.networkMode != .none,
                 let problem = steps.networkProblem

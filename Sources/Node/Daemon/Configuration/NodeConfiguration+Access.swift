@@ -38,6 +38,23 @@ extension NodeConfiguration {
         Setting(
             \.login.guestScope, .optional(.guestScope), .file, key: "login.guest-scope",
             help: "Admit clients without a token, each in a new child of this scope", default: "no guests"),
+        Setting(
+            \.login.addresses, .list(.clientAddress), .file, key: "login.address",
+            help: "Addresses that clients connect to after a login", default: "port 1234 of the login's host"),
+        Setting(
+            \.login.issuer, .optional(.secureURL), .file, key: "login.issuer",
+            help: "OIDC provider that people sign in with", default: "no sign-in"),
+        Setting(
+            \.login.clientID, .string(), .file, key: "login.client-id", help: "The cluster's client at the provider"),
+        Setting(
+            \.login.clientSecretFile, .optional(.path), .file, key: "login.client-secret-file",
+            help: "File with the secret of that client", default: "a public client"),
+        Setting(
+            \.login.oauthScopes, .list(.string()), .file, key: "login.oauth-scopes",
+            help: "OAuth scopes that give the claims of the rules"),
+        Setting(
+            \.login.sessionLifetime, .duration(min: .seconds(600), max: day), .file, key: "login.session-ttl",
+            help: "Lifetime of a sign-in to the dashboard, and of a certificate from there"),
     ]
 
     /// The keys of a `[[login.rule]]` table.

@@ -435,6 +435,8 @@ package struct NodeConfiguration: Sendable {
         package var certifiedHosts: [String] = []
         /// The builds of the client API, which peers may follow and cancel; nil without one.
         package var runningBuilds: (any RunningBuilds)?
+        /// Returns the configuration files that differ from those that the node has started with.
+        package var changedFiles: @Sendable () -> [String] = { [] }
         /// Nil without `login.authorityKey`.
         package var signCertificate: CertificateSigner?
         /// Whether `api.tlsCA` has a CA that `peerbuild cert init` did not make.

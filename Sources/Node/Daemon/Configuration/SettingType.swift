@@ -129,7 +129,7 @@ extension SettingType<Duration> {
         let format: @Sendable (Duration) -> String = { GoDuration.format($0) }
         let bounds =
             max.map { "from \(format(min)) to \(format($0))" }
-            ?? (min > .zero ? "of at least \(format(min))" : "such as 90s or 1h30m")
+            ?? (min > .zero ? "of at least \(format(min))" : "such as 90s, 1h30m or 7d")
         return .scalar("duration", "a duration \(bounds)", format: format) { text in
             GoDuration.parse(text).flatMap { $0 >= min && $0 <= max ?? $0 ? $0 : nil }
         }
@@ -174,6 +174,14 @@ extension SettingType<String> {
                 text.utf8.allSatisfy({ (0x21..<0x7F).contains($0) && !"#?@".utf8.contains($0) })
             else { return nil }
             return text.last == "/" ? String(text.dropLast()) : text
+        }
+    }
+
+    /// The dashboard puts it into a shell command.
+    static var clientAddress: Self {
+        .string("address", "tcp://HOST:PORT") { text in
+            text.hasPrefix("tcp://") && (try? APIAddress(text)) != nil
+                && isHostName(text.filter { !":/[]".contains($0) })
         }
     }
 

@@ -85,8 +85,13 @@ final class Doctor: NodeComponent {
         async let connections = diagnoseConnections()
         async let machine = steps.diagnose()
         async let stored: [Finding] = bucket?.diagnose() ?? []
-        let findings =
+        var findings =
             await diagnoseContainers() + machine + settings.process.checkCertificates() + connections + stored
+        findings += settings.process.changedFiles().map {
+            Finding(
+                .warning, .node, "\($0) has changed since the node started",
+                remedy: "restart the node to apply it, for example with `systemctl restart peerbuild`")
+        }
         // A node that has joined nobody, such as the temporary one of `MachineDiagnosis`, knows nothing of its cluster.
         let members = peers.cluster.upPeers
         let signs = members.contains { $0.metadata.capabilities.contains(.login) }

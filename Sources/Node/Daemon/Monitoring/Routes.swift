@@ -52,7 +52,11 @@ package struct Routes: Sendable {
         case "/api/v1/load": return await node.loadResponse(query: request.query)
         case AccessRules.loginPath where node.settings.process.httpHasTLS:
             return await node.logins.respond(request)
-        case AccessRules.loginPath:
+        case AccessRules.signInPath where node.settings.process.httpHasTLS:
+            // A node that starts could otherwise admit a revoked person, or a code that was used.
+            if let refusal = await node.waitForRevocations() { return .text(refusal, status: 503) }
+            return await node.signIns.respond(request)
+        case AccessRules.loginPath, AccessRules.signInPath:
             return .text("a login needs TLS; start the node with --http HOST:PORT and the --tls flags", status: 403)
         case "/metrics": return await metrics.response(for: viewer)
         default:

@@ -1,7 +1,8 @@
-// The header of a build's view, and the comparison of two builds.
+// The header and the cache misses of a build's view, and the comparison of two builds.
 
 import {criticalPath, ordered, took, words} from './graph.js';
-import {allBuilds, find, now} from './model.js';
+import {allBuilds, find, model, now, query, report, whyPath} from './model.js';
+import {causes, transfers} from './step.js';
 import {badge, buildLink, buildState, count, duration, h, meter, moment, owner, parts, size, sum, tile, title} from './format.js';
 
 const lasted = build => (build.end ?? build.isLost ?? now()) - build.start;
@@ -13,7 +14,7 @@ const back = h('a.back', {href: '#'}, '← Cluster');
 
 export function missing(ref, build) {
   if (build === undefined) return [back, h('h1', 'Looking for the build…')];
-  return [back, h('h1', 'No live node knows this build'), h('p', h('code', ref), ' may not have started yet, its coordinator may have failed before its client failed over, '
+  return [back, h('h1', model.scope === '/' ? 'No live node knows this build' : 'Build not found'), h('p', h('code', ref), model.scope === '/' ? '' : ` may be outside your scope (${model.scope}). It`, ' may not have started yet, its coordinator may have failed before its client failed over, '
     + 'or its record may have expired. This page keeps looking.')];
 }
 
@@ -37,6 +38,25 @@ export function head(build) {
       tile(duration(sum(path, step => took(step, build))), `on the critical path${waited >= 100 ? `, and ${duration(waited)} waiting` : ''}`),
       tile(cached(build), `steps cached${shared ? `, and ${shared} shared with other builds` : ''}`),
       tile(size(moved(build)), 'transferred between nodes')),
+    h('p.hint', totals(report(build)?.answer)),
+  ];
+}
+
+// The summary of `peerbuild explain`.
+function totals(answer) {
+  if (!answer) return '';
+  const executed = answer.vertices?.filter(vertex => vertex.outcome === 'executed') ?? [];
+  const attempts = executed.length && `${(sum(executed, vertex => vertex.attempts) / executed.length).toFixed(2)} attempts per executed step`;
+  return [`${executed.length} executed`, `${answer.cached ?? 0} cached`, attempts, ...transfers(answer)].filter(Boolean).join(' · ');
+}
+
+// The output of `peerbuild why`.
+export function why(build) {
+  const answer = build.end && query(whyPath(build.ref))?.answer;
+  return answer?.steps && [
+    h('div.title', h('h2', 'Cache misses'), h('span.hint', answer.stepsLeftOut && `${count(answer.stepsLeftOut, 'more step')}: choose one in the graph`)),
+    h('div.rows', answer.steps.map(step => h('div.row', h('span.main',
+      h('a.line', {href: buildLink(build.ref, step.digest.slice('sha256:'.length).slice(0, 12))}, h('code', step.name)), causes(step, build))))),
   ];
 }
 

@@ -1,7 +1,7 @@
-// The text panels of the cluster view: summary, queue, savings, builds, saved images and node health.
+// The text panels of the cluster view: summary, queue, builds, saved images and node health.
 
 import {allBuilds, hue, model, now, savedImages} from './model.js';
-import {badge, buildLink, buildState, count, duration, h, meter, moment, owner, parts, size, sum, tile, title} from './format.js';
+import {badge, buildLink, buildState, count, duration, h, meter, moment, owner, parts, size, sum, title} from './format.js';
 
 // The lists that the user has expanded.
 export const opened = new Set();
@@ -44,26 +44,6 @@ export function headline() {
     h('h1', model.scope === '/' ? 'Nothing to build' : `Nothing to build in ${model.scope}`),
     h('p', `${slots}. Start with `, h('code', 'peerbuild build .'),
       model.members.length === 1 && model.scope === '/' && [' or add a node with ', h('code', 'peerbuild node --join')]),
-  ];
-}
-
-export function saved() {
-  // The savings are those of all scopes.
-  if (model.scope !== '/') return [];
-  const midnight = new Date(now()).setHours(0, 0, 0, 0);
-  const hours = [...model.sources.values()].flatMap(source => source.hours ?? []).filter(hour => hour.start + 3600e3 > midnight);
-  // One node's share is negative if it pulled for the others.
-  const total = name => Math.max(0, sum(hours, hour => hour[name]));
-  const bars = name => {
-    const values = Array(24).fill(0);
-    for (const hour of hours) values[Math.max(0, Math.min(23, Math.floor((hour.start - midnight) / 3600e3)))] += hour[name];
-    const most = Math.max(1, ...values);
-    return h('span.bars', {title: 'Each hour since midnight'}, values.map(value => h('i', {'--share': Math.max(0, value / most).toFixed(2)})));
-  };
-  return [
-    tile(String(total('saved')), 'fewer RUN steps today than with separate builders', bars('saved')),
-    tile(duration(total('time')), 'less run time today', bars('time')),
-    tile(size(total('registry')), 'less pulled from registries today', bars('registry')),
   ];
 }
 
@@ -137,7 +117,7 @@ export function images() {
 const conditions = {
   'stalled': 'responds slowly', 'udp-blocked': 'gets no UDP packets', 'address-doubtful': 'may have a wrong --advertise address',
   'disk-low': 'is low on disk space', 'unable': 'cannot run steps', 'key-set-differs': 'has different cluster keys',
-  'near-limit': 'has a table that is nearly full',
+  'near-limit': 'has a table that is nearly full', 'config-changed': 'needs a restart to apply its changed configuration',
 };
 
 // Returns a severity (0 healthy, 1 warning, 2 error) and a sentence about a node.

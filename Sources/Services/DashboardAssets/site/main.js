@@ -1,10 +1,12 @@
 // Selects the view from the URL, and renders one part per frame to keep frames short.
 
-import {comparison, head, missing} from './build.js';
+import * as signIn from './account.js';
+import {comparison, head, missing, why} from './build.js';
 import * as cluster from './cluster.js';
-import {graph, timeline, trace} from './graph.js';
+import {graph, ordered, timeline, trace} from './graph.js';
 import * as lanes from './lanes.js';
-import {find, follow, get, model, searchHistory} from './model.js';
+import {find, follow, get, model} from './model.js';
+import {misses, statistics} from './statistics.js';
 import {closeLog, stepPanel} from './step.js';
 import {h, show, title} from './format.js';
 
@@ -26,19 +28,13 @@ function connectionBadge() {
 
 const scopeBadge = () => model.scope !== '/' && model.link !== 'denied' && h('span.badge.here', `scope ${model.scope}`);
 
-const access = () => [
-  h('h1', 'Open the dashboard with a link'),
-  model.error && h('p.error', model.error),
-  h('p', 'Run this command with your client certificate, and open the link that it prints. This page then continues.'),
-  h('pre', `peerbuild dashboard --url ${new URL('.', location).href.slice(0, -1)}`),
-];
-
 // Moves the token of a link from `peerbuild dashboard` out of the address bar, so that a copied URL does not have it.
 function takeToken() {
   const token = /^#token=([\w%]+)$/.exec(location.hash)?.[1];
   if (!token) return false;
   history.replaceState(null, '', location.pathname);
   try { localStorage.token = decodeURIComponent(token); } catch { return false; }
+  delete localStorage.person;
   return true;
 }
 
@@ -48,7 +44,8 @@ const spans = () => [[0, 'auto'], [60e3, '1 min'], [600e3, '10 min']].map(([span
 function buildParts(ref, id) {
   const ofBuild = (name, describe) => part(name, () => {
     const build = find(ref);
-    return build && describe(build, build.steps.get(id));
+    // Whoever opens a failed build wants its output.
+    return build && describe(build, build.steps.get(id) ?? (build.error && ordered(build).findLast(step => step.state === 'failed')));
   });
   return [
     part('build-head', () => {
@@ -57,27 +54,30 @@ function buildParts(ref, id) {
       document.title = `${build ? title(build) : 'Build'} · PeerBuild`;
       return build ? head(build) : missing(ref, build);
     }),
-    ofBuild('step', (build, step) => stepPanel(step, build)), ofBuild('graph', graph), ofBuild('timeline', timeline),
+    ofBuild('step', (build, step) => stepPanel(step, build)), ofBuild('graph', graph), ofBuild('timeline', timeline), ofBuild('why', why),
   ];
 }
 
 function navigate() {
   const before = route;
   try { route = location.hash.slice(1).split('/').map(decodeURIComponent); } catch { route = []; }
-  const view = model.link === 'denied' ? 'access' : route[0] === 'b' && route[1] ? 'build' : route[0] === 'c' && route[2] ? 'comparison' : 'cluster';
+  const view = ['device', 'connect'].includes(route[0]) ? route[0] : model.link === 'denied' ? 'access'
+    : route[0] === 'b' && route[1] ? 'build' : route[0] === 'c' && route[2] ? 'comparison' : 'cluster';
   for (const main of document.querySelectorAll('main')) main.hidden = main.id !== view;
   element('step').classList.toggle('chosen', Boolean(route[2]));
   if (before[0] !== route[0] || before[1] !== route[1]) scrollTo(0, 0);
   document.title = 'PeerBuild';
   closeLog();
-  parts = [part('link', connectionBadge), part('scope', scopeBadge), ...{
-    access: () => [part('access', access)],
+  parts = [part('link', connectionBadge), part('scope', scopeBadge), part('account', signIn.accountBar), part('notice', signIn.errorBanner), ...{
+    access: () => [part('access', signIn.access)],
+    device: () => [part('device', signIn.device)],
+    connect: () => [part('connect', signIn.connect)],
     build: () => buildParts(route[1], route[2]),
     comparison: () => [part('comparison', () => comparison(route[1], route[2]))],
     cluster: () => [
       () => { lanes.arrange(); show(element('spans'), spans()); }, lanes.draw,
-      ...['headline', 'saved', 'queue', 'builds', 'images', 'health'].map(name => part(name, cluster[name])),
-      part('builds-note', cluster.buildsNote),
+      ...['headline', 'queue', 'builds', 'images', 'health'].map(name => part(name, cluster[name])),
+      part('builds-note', cluster.buildsNote), part('statistics', statistics), part('misses', misses),
     ],
   }[view]()];
   todo = [];
@@ -121,13 +121,9 @@ function applyTheme(theme = sessionStorage.theme ?? (prefersDark.matches ? 'dark
   isChanged = true;
 }
 
-function save(blob, download) {
-  const href = URL.createObjectURL(blob);
-  Object.assign(document.createElement('a'), {href, download}).click();
-  setTimeout(() => URL.revokeObjectURL(href), 60e3);
-}
-
+const {save} = signIn;
 const actions = {
+  ...signIn.actions,
   theme() { applyTheme(sessionStorage.theme = document.documentElement.dataset.theme === 'dark' ? 'light' : 'dark'); },
   span(value) { lanes.view.span = Number(value); },
   open(name) { if (!cluster.opened.delete(name)) cluster.opened.add(name); },
@@ -144,19 +140,22 @@ addEventListener('change', ({target}) => {
   if (target.value) location.hash = `#c/${encodeURIComponent(target.value)}/${encodeURIComponent(route[1])}`;
   target.value = '';
 });
+addEventListener('keydown', ({target, key}) => { if (target.id === 'device-code' && key === 'Enter') actions.approve(); });
 element('filters').addEventListener('input', () => {
   Object.assign(cluster.filter, {words: element('search').value.toLowerCase().split(/\s+/).filter(Boolean), state: element('state').value});
-  searchHistory();
   isChanged = true;
 });
 // Another token may have another scope, so the page starts from scratch.
 addEventListener('hashchange', () => takeToken() ? location.reload() : navigate());
-addEventListener('storage', ({key, newValue}) => { if (key === 'token' && newValue) location.reload(); });
+addEventListener('storage', ({key, newValue}) => { if (key === 'token' && newValue && !signIn.account.result) location.reload(); });
 document.addEventListener('visibilitychange', connectIfVisible);
 prefersDark.addEventListener('change', () => applyTheme());
 model.onChange = () => { isChanged = true; };
 model.onDenial = () => { connectIfVisible(); navigate(); };
 takeToken();
 applyTheme();
+await signIn.finish();
+signIn.account.onChange = navigate;
 navigate();
 connectIfVisible();
+signIn.loadOffer();

@@ -23,7 +23,6 @@ function take(source, line) {
   const put = (map, id) => { if (value) map.set(value.id = id, value); else map.delete(id); };
   const steps = ref => source.builds.get(ref)?.steps ?? source.builds.set(ref, {ref, steps: new Map()}).get(ref).steps;
   if (key === 'n') source.node = value;
-  else if (key === 'd') source.hours = value?.hours;
   else if (key[0] === 'm') put(source.members, rest);
   else if (key[0] === 't') put(source.pulls, rest);
   else if (key[0] === 'b') {
@@ -67,7 +66,7 @@ function markFollowers() {
 }
 const byName = new Intl.Collator([], {numeric: true});
 
-// Fetches data with the token of the last dashboard link. The storage is per origin, so links to builds use it too.
+// Fetches data with the token of the last sign-in or dashboard link. The storage is per origin, so links to builds use it too.
 export async function get(path, signal = AbortSignal.timeout(30e3)) {
   const {token} = localStorage, answer = await fetch(path, {signal, headers: token ? {Authorization: `Bearer ${token}`} : {}});
   if (answer.status !== 403 || localStorage.token !== token) return answer;
@@ -103,7 +102,7 @@ export async function follow(signal) {
       if (line[0] === '!') throw new RangeError(line.slice(2));
       if (line[0] !== '@') return take(source, line);
       const [, name, word] = line.split(' ');
-      if (word === 'scope') return model.scope = name;
+      if (word === 'scope') return model.scope = name.replaceAll(',', ', ');
       if (word === 'now') {
         // The sample with the lowest delay is the best estimate of the clock offset.
         const offset = name - arrived;
@@ -164,22 +163,46 @@ export function find(ref) {
   return record.build ?? model.lost.get(ref) ?? record.build;
 }
 
-const list = {ends: -1, fetchAt: 0};
-// Makes the list reach further into the history from now on.
-export function searchHistory() { if (!list.isSearched) Object.assign(list, {isSearched: true, ends: -1, fetchAt: 0}); }
+// The numbers of builds in a short and in a long list of the history, and the age at which the long one is fetched again.
+const shortList = 50, longList = 500, longListTTL = 600e3;
+const list = {ends: -Infinity, fetchAt: 0, longAt: 0};
 
 // Returns the builds of the stream and the history: running builds first, then the newest.
 export function allBuilds() {
   if (list.ends !== model.ends && Date.now() > list.fetchAt) {
-    const {isSearched} = list, {ends} = model;
+    const {ends} = model, isLong = ends - list.ends > shortList / 2 || Date.now() > list.longAt;
     list.fetchAt = Infinity;
-    fetchBuilds(isSearched ? 'live/builds?search' : 'live/builds')
-      .then(builds => { if (isSearched === list.isSearched) [model.newest, list.ends] = [builds, ends]; }, () => {})
-      .then(() => { if (isSearched === list.isSearched) list.fetchAt = Date.now() + 30e3; model.onChange(); });
+    fetchBuilds(isLong ? 'live/builds?search' : 'live/builds').then(builds => {
+      const all = new Map([...isLong ? [] : model.newest, ...builds].map(build => [build.ref, build]));
+      model.newest = [...all.values()].sort((a, b) => a.start - b.start).slice(-longList);
+      Object.assign(list, {ends}, isLong && {longAt: Date.now() + longListTTL});
+    }, () => {}).then(() => { list.fetchAt = Date.now() + 30e3; model.onChange(); });
   }
   const builds = new Map([...model.lost.values(), ...model.newest, ...model.builds.values()].map(build => [build.ref, build]));
   return [...builds.values()].sort((a, b) => !b.end - !a.end || (a.end ? b.end - a.end : a.start - b.start));
 }
+
+const queries = new Map(), queriesMax = 64;
+export const whyPath = (ref, digest = '') => `live/why?build=${encodeURIComponent(ref)}&step=${encodeURIComponent(digest)}`;
+// Returns {answer} or {error} for a path with JSON, or undefined until it has arrived. An error is retried, because a record is
+// written shortly after its build ends. The answer about a build that `isRunning` is fetched again too.
+export function query(path, {isRunning = false, retries = true} = {}) {
+  const entry = queries.get(path) ?? {fetchAt: 0};
+  queries.delete(path);
+  if (queries.set(path, entry).size > queriesMax) queries.delete(queries.keys().next().value);
+  if (Date.now() > entry.fetchAt) {
+    entry.fetchAt = Infinity;
+    get(path).then(async answer => answer.ok ? {answer: await answer.json()} : {error: (await answer.text()).trim()})
+      .catch(() => ({error: 'The node does not respond.'})).then(result => {
+        Object.assign(entry, {result, fetchAt: isRunning || (result.error && retries) ? Date.now() + 3e3 : Infinity});
+        model.onChange();
+      });
+  }
+  return entry.result;
+}
+
+// The output of `peerbuild explain`. A build that has ended has another path, so that no earlier answer stays.
+export const report = build => query(`live/explain?build=${encodeURIComponent(build.ref)}&end=${build.end ?? ''}`, {isRunning: !build.end});
 
 const saved = {fetchAt: 0, images: {}};
 // Returns the count, the size and the newest of the saved images, and refreshes them every five seconds.

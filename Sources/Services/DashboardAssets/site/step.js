@@ -1,12 +1,12 @@
 // The panel of one step: its placement, the cause of its cache miss, and its output.
 
 import {shortage, took, words} from './graph.js';
-import {get, model, partner, read} from './model.js';
+import {model, partner, query, read, report, whyPath} from './model.js';
 import {badge, buildLink, duration, h, size, title} from './format.js';
 
 // The number of log characters that the page keeps. The download beside the log has all of it.
 const logMax = 60e3;
-let log = {}, reasons = {};
+let log = {};
 
 export function closeLog() {
   log.stop?.abort();
@@ -59,20 +59,33 @@ function whyHere(step, build) {
 
 function whyNotCached(step, build) {
   if (!build.end) return h('p.hint', 'Available when the build has finished.');
-  const path = `live/why?build=${encodeURIComponent(build.ref)}&step=${encodeURIComponent(step.digest)}`;
-  // The history record is written shortly after the build finishes.
-  if (reasons.path !== path || Date.now() > reasons.retryAt) {
-    const own = reasons = {path, answer: reasons.path === path ? reasons.answer : undefined};
-    get(path).then(answer => answer.json()).catch(() => ({error: 'The node does not respond.'})).then(answer => {
-      Object.assign(own, {answer, retryAt: answer.error ? Date.now() + 3e3 : undefined});
-      model.onChange();
-    });
-  }
-  const {answer} = reasons;
-  if (!answer?.reasons) return h('p.hint', answer ? answer.error ?? 'The history has no reason.' : 'Loading the history…');
+  const result = query(whyPath(build.ref, step.digest)), [answer] = result?.answer?.steps ?? [];
+  return answer?.reasons ? causes(answer, build) : h('p.hint', result ? result.error ?? 'The history has no reason.' : 'Loading the history…');
+}
+
+// The reasons of one step of `peerbuild why`.
+export const causes = (answer, build) => [
+  h('ul.reasons', answer.reasons?.map(reason => h('li', reason.text, reason.origin && h('small', `at ${reason.origin}`)))),
+  answer.against && h('a', {href: `#c/${encodeURIComponent(answer.against)}/${encodeURIComponent(build.ref)}`}, 'Compare with that earlier build'),
+];
+
+// The bytes of a step or a build in `peerbuild explain`, whose JSON has them as strings.
+export function transfers(bytes) {
+  const served = Object.entries(bytes.bytesServed ?? {}).sort().map(([name, value]) => [value, `from ${name}`]);
   return [
-    h('ul.reasons', answer.reasons.map(reason => h('li', reason.text, reason.origin && h('small', `at ${reason.origin}`)))),
-    answer.against && h('a', {href: `#c/${encodeURIComponent(answer.against)}/${encodeURIComponent(build.ref)}`}, 'Compare with that earlier build'),
+    ...served, [bytes.registryBytes, 'from registries'], [bytes.bytesPrefetched, 'prefetched'], [bytes.bytesDeduplicated, 'saved by files of other layers'],
+    [bytes.bytesResumed, 'saved by resuming'], [bytes.bytesLeftOut, 'left out because no step reads them'],
+  ].filter(([value]) => value > 0).map(([value, words]) => `${size(Number(value))} ${words}`);
+}
+
+// Each start of the step's process, with its cause and its cache mounts.
+function starts(step, build) {
+  const vertex = report(build)?.answer?.vertices?.find(other => other.digest?.startsWith(`sha256:${step.id}`)), all = vertex?.starts ?? [];
+  const moved = vertex ? transfers(vertex) : [];
+  return [
+    (all.length > 1 || all[0]?.cacheMounts) && [h('h3', 'Starts'),
+      h('ul.reasons', all.map(start => h('li', `on ${start.node}${start.cause ? ` (${start.cause})` : ''}`, start.cacheMounts?.map(mount => h('small', mount)))))],
+    moved.length && [h('h3', 'Transfers'), h('p', moved.join(' · '))],
   ];
 }
 
@@ -85,19 +98,18 @@ export function stepPanel(step, build) {
   openLog(path, `${path} ${build.start}`);
   const facts = [
     step.start && `${step.end ? 'took' : 'so far'} ${duration(took(step, build))}`, !step.end && step.expected && `usually ${duration(step.expected)}`,
-    step.start - step.queued >= 100 && `waited ${duration(step.start - step.queued)}`, step.pulled && `${size(step.pulled)} from other nodes`,
-    step.registry && `${size(step.registry)} from a registry`, step.cpu && `${duration(step.cpu)} of CPU time`,
+    step.start - step.queued >= 100 && `waited ${duration(step.start - step.queued)}`, step.cpu && `${duration(step.cpu)} of CPU time`,
     step.memory && `${size(step.memory)} of memory`, shortage(step), step.wait,
   ];
-  const hasRun = ['queued', 'running', 'ran', 'failed'].includes(step.state) && (step.kind === 'run' || step.kind === 'files');
+  const hasRun = ['queued', 'running', 'ran', 'failed', 'shared', 'cancelled'].includes(step.state) && step.kind !== 'other';
   log.shown ??= plain(log.text);
   return [
-    h('div.title', badge(step.state, words(step, build)), h('a.close', {'href': buildLink(build.ref), 'aria-label': 'Close'}, '✕')),
+    h('div.title', badge(step.state, words(step, build)), location.hash.endsWith(step.id) && h('a.close', {'href': buildLink(build.ref), 'aria-label': 'Close'}, '✕')),
     h('div.inside',
       h('code.name', step.name), h('p.hint', facts.filter(Boolean).join(' · ')), h('p.error', step.error),
       h('div.title', h('h3', 'Output'), h('button.hint', {'data-action': 'log', 'data-value': path, 'disabled': !build.end}, `${log.isCut ? 'truncated; ' : ''}download${build.end ? '' : ' when the build has ended'}`)),
       h('div.log', {tabindex: 0}, h('pre', log.shown || (log.retryAt ? 'The output is currently unavailable.' : step.end && (log.isOver || !build.end) ? 'No output.' : '…'))),
-      h('h3', 'Why here'), whyHere(step, build),
+      h('h3', 'Why here'), whyHere(step, build), starts(step, build),
       hasRun && [h('h3', 'Why not cached'), whyNotCached(step, build)]),
   ];
 }

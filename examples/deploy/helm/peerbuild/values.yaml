@@ -172,6 +172,16 @@ login:
   caSecret: ""
   audience: peerbuild
   ttl: 1h
+  # The OIDC provider that people sign in with. It needs dashboard.url; see docs/how-to/secure/sign-in.md.
+  issuer: ""
+  clientID: peerbuild
+  # A Secret with the client's secret under client-secret. Empty is a public client.
+  clientSecret: ""
+  oauthScopes: [openid, profile, email]
+  sessionTTL: 12h
+  # The addresses at which people and jobs reach port 1234 of the Service, such as tcp://peerbuild.example:1234.
+  # They are added to the server certificate; an IP address also needs tls.extraIPAddresses.
+  addresses: []
   # Admits anyone without a token, each in a new child of this scope.
   guestScope: ""
   # The `[[login.rule]]` tables. If one has a token-file, only the login pods get their service account's token.

@@ -37,6 +37,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- $names = append $names (printf "%s-untrusted.%s.svc" .Release.Name .Release.Namespace) }}
 {{- end }}
 {{- range .Values.registryNames }}{{ $names = append $names (regexReplaceAll ":[0-9]+$" . "") }}{{ end }}
+{{- range (.Values.login).addresses }}{{ $names = append $names (regexReplaceAll "^tcp://|:[0-9]+$" . "") }}{{ end }}
 {{- concat $names .Values.tls.extraDNSNames | toJson }}
 {{- end }}
 
@@ -68,6 +69,9 @@ untrusted, or none for the pods with the CA's key.
   {{- end }}
 {{- end }}
 {{- if (.Values.login).enabled }}
+  {{- if and .Values.login.issuer (not (and (.Values.dashboard).url .Values.login.addresses)) }}
+    {{- fail "login.issuer needs dashboard.url, and login.addresses with the address at which people reach port 1234" }}
+  {{- end }}
   {{- $fixed := dict "kind" "StatefulSet" "slots" "0" "autoscaling" (dict "type" "none") }}
   {{- $_ := set $overrides "login" (mergeOverwrite (dict "replicas" 2) (deepCopy (.Values.login.pool | default dict)) $fixed) }}
 {{- end }}
@@ -135,6 +139,15 @@ untrusted, or none for the pods with the CA's key.
 [login]
 ca-key = "/etc/peerbuild/ca/tls.key"
 {{- include "peerbuild.tomlKeys" (dict "audience" .login.audience "ttl" .login.ttl) }}
+{{- $optional := dict "issuer" .login.issuer "client-id" .login.clientID "oauth-scopes" .login.oauthScopes }}
+{{- range $key, $value := merge $optional (dict "session-ttl" .login.sessionTTL "address" .login.addresses) }}
+{{- if $value }}
+{{ $key }} = {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- if .login.clientSecret }}
+client-secret-file = "/etc/peerbuild/oidc/client-secret"
+{{- end }}
 {{- with .login.guestScope }}
 guest-scope = {{ quote . }}
 {{- end }}

@@ -239,6 +239,9 @@ spec:
             {{- end }}
             {{- if $hasCAKey }}
             - {name: ca, mountPath: /etc/peerbuild/ca, readOnly: true}
+            {{- if .login.clientSecret }}
+            - {name: oidc, mountPath: /etc/peerbuild/oidc, readOnly: true}
+            {{- end }}
             {{- end }}
             {{- with .extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
@@ -256,6 +259,10 @@ spec:
         {{- if $hasCAKey }}
         - name: ca
           secret: {secretName: {{ include "peerbuild.caSecret" $ }}, defaultMode: 256}
+        {{- with .login.clientSecret }}
+        - name: oidc
+          secret: {secretName: {{ quote . }}, defaultMode: 256}
+        {{- end }}
         {{- end }}
         {{- if not .persistence.enabled }}
         - name: root

@@ -1,0 +1,62 @@
+import ClusterModel
+import Testing
+
+@testable import Authorization
+
+@Suite struct PersonTests {
+    private func person(groups: String, rules: [(group: String, role: Role, scope: String)]) throws -> Person {
+        var settings = LoginSettings()
+        settings.issuer = "i"
+        settings.rules = rules.map { group, role, scope in
+            var rule = LoginRule()
+            rule.provider = .oidc
+            rule.issuer.url = group == "elsewhere" ? "another" : "i"
+            rule.owner = ["groups": group]
+            rule.name = group + "/{sub}"
+            rule.role = role
+            rule.scope = scope
+            rule.isUntrusted = false
+            return rule
+        }
+        var claims = TokenClaims(issuer: "i", subject: "ann")
+        try claims.add(userInfo: Array(#"{"sub":"ann","groups":[\#(groups)]}"#.utf8))
+        return try Person(claims, settings: settings, policies: ScopePolicies())
+    }
+
+    @Test func `a person sees the scopes of all matching rules, and builds in the first, under one name`() throws {
+        let ann = try person(
+            groups: #""shop","bank","elsewhere","monitor""#,
+            rules: [
+                ("elsewhere", .admin, "/"), ("monitor", .metrics, "/"), ("shop", .read, "shop"),
+                ("shop", .build, "shop/main/{sub}"), ("bank", .build, "bank"), ("mail", .build, "mail"),
+            ])
+        #expect(ann.visibleScopes.map(\.path) == ["bank", "shop"])
+        #expect(try ann.identity(in: nil).owner == "build shop/main/ann oidc:shop/ann")
+        #expect(try ann.identity(in: "shop").owner == "read shop oidc:shop/ann")
+        #expect(try ann.identity(in: "bank").owner == "build bank oidc:shop/ann")
+        for scope in ["mail", "/", "shop/main"] { #expect(throws: LoginError.self) { try ann.identity(in: scope) } }
+
+        let token = AccessToken(for: ann, signIn: SignInRecord(key: "k", name: ann.name, expiry: 9))
+        #expect(AccessToken(claims: token.claims) == token && token.identity.role == .read)
+    }
+
+    @Test func `the UserInfo response replaces no claim of the ID token`() throws {
+        var claims = try TokenClaims(
+            header: Array(#"{"alg":"RS256"}"#.utf8),
+            payload: Array(#"{"iss":"i","exp":1,"sub":"a","groups":["x"]}"#.utf8))
+        try claims.add(userInfo: Array(#"{"sub":"a","groups":"y","team":"z"}"#.utf8))
+        #expect(claims.arrays["groups"] == ["x"] && claims.values["groups"] == nil && claims.values["team"] == "z")
+    }
+
+    @Test func `a sign-out supersedes its sign-in, and one person cannot fill the table`() throws {
+        let records = (0...SignInRecord.perNameMax).map {
+            SignInRecord(key: "\($0)", name: "a", expiry: 9, approval: [1])
+        }
+        #expect(try SignInRecord(decoding: records[0].encoded) == records[0])
+        var table = EntryTable<SignInRecord>()
+        table.merge([records[0].ended] + records.dropLast())
+        #expect(table["0"]?.hasEnded == true)
+        #expect(throws: LoginError.self) { try table.admit(records[SignInRecord.perNameMax]) }
+        try table.admit(SignInRecord(key: "new", name: "b", expiry: 9))
+    }
+}
