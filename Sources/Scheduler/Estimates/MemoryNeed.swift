@@ -44,7 +44,7 @@ package struct MemoryNeed: Hashable, Sendable {
 
     /// Records that a node has given up on the step.
     ///
-    /// The step moves only once (G8), so it then prefers the largest nodes. It moves a second time only if that node has
+    /// The step moves only once, so it then prefers the largest nodes. It moves a second time only if that node has
     /// given it less than half of the `announcedBytes` for which it was chosen.
     package mutating func killed(_ kill: OOMKill, announcedBytes: Int64 = 0) -> Verdict {
         guard !nodes.contains(kill.node) else {
