@@ -11,29 +11,12 @@ struct RevokedIdentitiesTests {
     /// Opens the list of a root directory that no node uses.
     private static func open(_ root: String, beside node: Node) throws -> RevokedIdentities {
         try RevokedIdentities(
-            maps: node.separateMaps(in: root), root: root, authenticatesClients: true, seedTimeout: .zero,
+            maps: node.separateMaps(in: root), authenticatesClients: true, seedTimeout: .zero,
             remembersPeers: false, logger: node.logger)
     }
 
-    @Test func `a former list is imported, and deleted only once the map is stored`() async throws {
-        try await TestCluster.with(1) { cluster in
-            let (root, node) = (cluster.root, cluster.nodes[0])
-            let former = """
-                {"entries":[{"name":"ci","generation":9,"isRevoked":true},{"name":"x","generation":9,"isRevoked":false}]}
-                """
-            try former.write(toFile: root + "/revocations.json", atomically: true, encoding: .utf8)
-            // A file in place of the folder makes all writes fail.
-            try Data().write(to: URL(filePath: root + "/maps"))
-            await (try Self.open(root, beside: node)).run()
-            try FileManager.default.removeItem(atPath: root + "/maps")
-            await (try Self.open(root, beside: node)).run()
-            #expect(!FileManager.default.fileExists(atPath: root + "/revocations.json"))
-            #expect(try Self.open(root, beside: node).names == ["ci"])
-        }
-    }
-
-    @Test(arguments: ["revocations.json", "maps/revoked-identities"])
-    func `a damaged list is refused`(file: String) async throws {
+    @Test func `a damaged list is refused`() async throws {
+        let file = "maps/revoked-identities"
         try await TestCluster.with(1) { cluster in
             let (root, node) = (cluster.root, cluster.nodes[0])
             _ = try await Self.open(root, beside: node).set("ci", isRevoked: true)

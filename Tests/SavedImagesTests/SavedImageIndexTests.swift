@@ -220,12 +220,10 @@ struct SavedImageIndexTests {
         }
     }
 
-    @Test func `a former index is imported without its damaged entries, and stays pinned after a restart`() async throws
-    {
+    @Test func `a stored entry keeps its format, and its blobs are pinned after a restart`() async throws {
         try await TestCluster.with(1) { cluster in
             let (node, root) = (cluster.nodes[0], cluster.root)
-            let (former, blobs) = (root + "/saved-images", try ContentStore(root: root + "/blobs"))
-            try FileManager.default.createDirectory(atPath: former, withIntermediateDirectories: true)
+            let blobs = try ContentStore(root: root + "/blobs")
             // Stamp 7, writer 1, and an access mark: the fields keep their numbers, because they are on disk.
             let digest = Digest.of("manifest".utf8)
             let blob: [UInt8] = [0x0A, 1, 0x6D, 0x12, 32] + digest.bytes + [0x18, 8]
@@ -236,16 +234,14 @@ struct SavedImageIndexTests {
                 [0x48, 0x80, 0x80, 0x80, 0x80, 0x80, 0x01], [0x52, 8], holder, [0x58, 7],
                 [0x61, 1, 0, 0, 0, 0, 0, 0, 0], [0xF8, 0x01, 1],
             ]
-            let body = Array(fields.joined())
-            try Data(Digest.of(body).bytes + body).write(to: URL(filePath: former + "/intact"))
-            try Data(digest.bytes + body + [0x1A, 1, 0x32]).write(to: URL(filePath: former + "/damaged"))
             func open() throws -> SavedImageStore {
                 try SavedImageStore(
-                    maps: node.separateMaps(in: root), root: root, selfID: node.selfID, blobs: blobs,
-                    logger: node.logger)
+                    maps: node.separateMaps(in: root), selfID: node.selfID, blobs: blobs, logger: node.logger)
             }
-            await (try open()).finishImport()
-            #expect(!FileManager.default.fileExists(atPath: former))
+            let entry = try SavedImageEntry(decoding: Array(fields.joined()))
+            let index = try open().index
+            await index.update { _ in [entry] }
+            try await index.persist()
 
             blobs.setPinned([])
             let entries = try open().table.entries

@@ -6,37 +6,6 @@ extension RecordStore {
     /// The number of rows that a scan reads per query; lookups are blocked meanwhile.
     private static let scanPageRows = 256
 
-    /// Reads the invalidations that were kept here before they became a replicated map; none once they are dropped.
-    ///
-    /// Some are rules, which `ResultRevocation.init(former:)` reads.
-    package func formerInvalidations() throws(RecordStoreError) -> [Invalidation] {
-        let tables = try rows("SELECT name FROM sqlite_master WHERE type = 'table'")
-        guard tables.contains([.text("invalidations")]) else { return [] }
-        let query =
-            tables.contains([.text("invalidation_scopes")])
-            ? "SELECT key, generation, holder, scope FROM invalidations LEFT JOIN invalidation_scopes USING (key)"
-            : "SELECT key, generation, holder, NULL FROM invalidations"
-        let entries = try rows(query).compactMap { row -> Invalidation? in
-            guard let key = row[0].cacheKey, let generation = row[1].integer else { return nil }
-            let reason = row[2].integer.map {
-                Invalidation.Reason.replaced(by: PeerID(rawValue: UInt64(bitPattern: $0)))
-            }
-            return Invalidation(
-                key: key, generation: generation, reason: reason ?? .revoked, scope: row[3].scope ?? .root)
-        }
-        let horizon = try rows("SELECT generation FROM invalidation_horizon").first?.first?.integer ?? 0
-        return entries + (horizon > 0 ? [.horizon(horizon, of: .root)] : [])
-    }
-
-    /// Drops the tables of `formerInvalidations`.
-    package func dropFormerInvalidations() throws(RecordStoreError) {
-        try transaction { (connection) throws(RecordStoreError) in
-            for table in ["invalidation_scopes", "invalidations", "invalidation_horizon"] {
-                try connection.run("DROP TABLE IF EXISTS \(table)")
-            }
-        }
-    }
-
     /// Deletes the records and aliases that `table` invalidates.
     ///
     /// Layers stay until garbage collection evicts them.

@@ -16,8 +16,6 @@ package struct ResultRevocation: Hashable, ReplicatedEntry {
         let before: UInt32
     }
 
-    /// The first word of a rule in the table of invalidations, where root directories once kept them.
-    private static let formerRuleTag: UInt64 = 0x7062_2D72_756C_6531
     private static let second: Int64 = 1_000_000_000
 
     package let key: Key
@@ -29,16 +27,6 @@ package struct ResultRevocation: Hashable, ReplicatedEntry {
             producer: selection.producer.map(Self.hash) ?? 0,
             scope: selection.scope.isRoot ? 0 : Self.hash(selection.scope), since: selection.since,
             before: selection.before)
-    }
-
-    /// Reads a row of `RecordStore.formerInvalidations`; nil for the invalidation of a step's key.
-    package init?(former entry: Invalidation) {
-        guard entry.reason == .revoked, entry.key.word(0) == Self.formerRuleTag else { return nil }
-        let period = entry.key.word(3)
-        generation = entry.generation
-        key = Key(
-            producer: entry.key.word(1), scope: entry.key.word(2), since: UInt32(period >> 32),
-            before: UInt32(truncatingIfNeeded: period))
     }
 
     package init(decoding bytes: [UInt8]) throws {

@@ -1,7 +1,6 @@
 internal import Authorization
 package import Cluster
 package import ClusterModel
-internal import Foundation
 internal import Interfaces
 package import Logging
 internal import Synchronization
@@ -26,8 +25,6 @@ package final class RevokedIdentities: NodeComponent {
     private let startupTimeout: Duration
     /// Fulfilled once the map is current, or `startupTimeout` has passed.
     private let started = Promise<Void>()
-    /// The file in which a root directory kept the list before it became a replicated map.
-    private let formerPath: String
     private let logger: Logger
 
     package var stateUsage: [StateLimit: Int] { [.revokedIdentities: map.table.entries.count] }
@@ -38,33 +35,19 @@ package final class RevokedIdentities: NodeComponent {
     ///
     /// - Throws: `DamagedMapError`, because a node without the list would admit revoked identities.
     package init(
-        maps: ReplicatedMaps, root: String, authenticatesClients: Bool, seedTimeout: Duration, remembersPeers: Bool,
+        maps: ReplicatedMaps, authenticatesClients: Bool, seedTimeout: Duration, remembersPeers: Bool,
         logger: Logger
     ) throws {
         startupTimeout = authenticatesClients ? max(seedTimeout, remembersPeers ? Self.rejoinTimeout : .zero) : .zero
-        formerPath = root + "/revocations.json"
         self.logger = logger
-        map = try maps.open(
-            RevokedIdentity.self, named: "revoked-identities", isEssential: true,
-            importing: Self.formerEntries(at: formerPath)
-        ) { [nextChange] _, _ in
+        map = try maps.open(RevokedIdentity.self, named: "revoked-identities", isEssential: true) { [nextChange] _, _ in
             nextChange.promise.withLock { exchange(&$0, with: Promise()) }.fulfil(())
         }
         if startupTimeout == .zero { started.fulfil(()) }
     }
 
-    private static func formerEntries(at path: String) throws -> [RevokedIdentity] {
-        guard FileManager.default.fileExists(atPath: path) else { return [] }
-        guard let data = FileManager.default.contents(atPath: path),
-            let entries = try? JSONDecoder().decode([String: [RevokedIdentity]].self, from: data)["entries"]
-        else { throw DamagedMapError(path: path) }
-        return entries
-    }
-
-    /// Ends the import of a former list, and the wait for a peer's list.
+    /// Ends the wait for a peer's list.
     package func run() async {
-        // After a failure, the next start imports it again.
-        if (try? await map.persist()) != nil { try? FileManager.default.removeItem(atPath: formerPath) }
         let isCurrent = await map.waitUntilCurrent(within: startupTimeout)
         guard !Task.isCancelled, started.fulfil(()), !isCurrent else { return }
         logger.warning("no other node was reached; serving clients with this node's list of revoked identities")

@@ -56,7 +56,7 @@ package final class SavedImageService: NodeComponent {
         (self.invalidations, bucket, blobs) = (invalidations, fetcher.bucket, stores.blobs)
         selfID = cluster.selfID
         quota = settings.quota(forCacheOf: disk.capacity)
-        store = try SavedImageStore(maps: maps, root: stores.root, selfID: selfID, blobs: stores.blobs, logger: logger)
+        store = try SavedImageStore(maps: maps, selfID: selfID, blobs: stores.blobs, logger: logger)
         holders = SavedImageHolders(
             store: store, cluster: cluster, blobs: stores.blobs, fetcher: fetcher, disk: disk,
             bytesMax: settings.quota == nil ? quota : .max, repairDelay: settings.repairDelay, logger: logger)
@@ -76,7 +76,6 @@ package final class SavedImageService: NodeComponent {
         await withDiscardingTaskGroup { group in
             // Copies can take minutes, which must not delay the index.
             group.addTask { while (try? await Task.sleep(for: interval)) != nil { await self.holders.repair() } }
-            await store.finishImport()
 
             // The first round includes what has expired while the node was stopped.
             var expiredUntil: Int64 = 0

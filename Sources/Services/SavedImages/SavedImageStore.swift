@@ -1,7 +1,6 @@
 internal import Cluster
 internal import ClusterModel
 internal import ContentStore
-internal import Foundation
 internal import ImageCatalog
 internal import Interfaces
 internal import Logging
@@ -39,45 +38,17 @@ struct SavedImageStore: Sendable {
 
     let index: ReplicatedMap<SavedImageEntry>
     private let pins: Pins
-    /// Where a root directory kept the index before it became a replicated map.
-    private let formerDirectory: String
     private let logger: Logger
 
-    init(maps: ReplicatedMaps, root: String, selfID: PeerID, blobs: ContentStore, logger: Logger) throws {
-        formerDirectory = root + "/saved-images"
+    init(maps: ReplicatedMaps, selfID: PeerID, blobs: ContentStore, logger: Logger) throws {
         self.logger = logger
         pins = Pins(selfID: selfID, blobs: blobs)
-        index = try maps.open(
-            SavedImageEntry.self, named: "saved-images", isBroadcast: false,
-            importing: Self.formerEntries(in: formerDirectory, logger)
-        ) { [pins] added, table in
+        index = try maps.open(SavedImageEntry.self, named: "saved-images", isBroadcast: false) { [pins] added, table in
             pins.update(table) { reservations, _ in
                 for entry in added where entry.image.holders.contains(selfID) { reservations[entry.key] = nil }
             }
         }
         pins.update({ table }, { _, _ in })
-    }
-
-    /// Each file has the SHA-256 of an entry, and then the entry.
-    private static func formerEntries(in directory: String, _ logger: Logger) throws -> [SavedImageEntry] {
-        let files = FileManager.default
-        guard files.fileExists(atPath: directory) else { return [] }
-        return try files.contentsOfDirectory(atPath: directory).compactMap { name in
-            let path = directory + "/" + name
-            let bytes = Array(files.contents(atPath: path) ?? Data())
-            let body = Array(bytes.dropFirst(Digest.byteCount))
-            if bytes.starts(with: Digest.of(body).bytes), let entry = try? SavedImageEntry(decoding: body) {
-                return entry
-            }
-            logger.warning("deleting a damaged entry of a saved image", metadata: ["path": "\(path)"])
-            return nil
-        }
-    }
-
-    /// Deletes the former index once its entries are durable; after a failure, the next start imports it again.
-    func finishImport() async {
-        guard (try? await index.persist()) != nil else { return }
-        try? await BlockingThread.runPooled { try FileManager.default.removeItem(atPath: formerDirectory) }
     }
 
     /// This node's entries, which may lack the saves and removals of the last minutes.

@@ -60,7 +60,11 @@ package final class ReplicatedMaps: NodeComponent {
         let random = SplitMix64(seed: seed ^ dialer.selfID.rawValue)
         let core = MapReplication(selfID: dialer.selfID, random: random)
         state = Mutex(State(core: core, joinDeadline: dialer.clock.elapsed + Self.joinTimeout))
-        (self.storage, self.dialer, self.bootID, self.jobs, self.logger) = (storage, dialer, bootID, jobs, logger)
+        self.storage = storage
+        self.dialer = dialer
+        self.bootID = bootID
+        self.jobs = jobs
+        self.logger = logger
         reads = SingleFlight(jobs: jobs)
         if !expectsPeers { joined.fulfil(()) }
     }
@@ -79,23 +83,20 @@ package final class ReplicatedMaps: NodeComponent {
     ///     of an essential map is passed on at once, because it is read without a `catchUp`.
     ///   - isBroadcast: whether a writer also sends its entries to the members that are no witnesses, without waiting.
     ///     Each build catches up with such a map, and then rarely finds a difference.
-    ///   - imported: entries from elsewhere, which are durable after `ReplicatedMap.persist`.
     ///   - observer: receives the entries that are added later.
     /// - Returns: the map.
     /// - Throws: `DamagedMapError` for an essential map, or the error of reading the file.
     package func open<Entry: ReplicatedEntry>(
         _ type: Entry.Type, named name: String, isEssential: Bool = false, isBroadcast: Bool = true,
-        importing imported: [Entry] = [],
         observer: @escaping ReplicatedMap<Entry>.Observer = { _, _ in }
     ) throws -> ReplicatedMap<Entry> {
-        var read = Replica<Entry>(file: try storage.read(name), appends: !isEssential)
+        let read = Replica<Entry>(file: try storage.read(name), appends: !isEssential)
         if read.wasDamaged {
             let path = storage.path(of: name)
             guard !isEssential else { throw DamagedMapError(path: path) }
             logger.warning(
                 "ignoring incomplete or damaged entries; other nodes send them again", metadata: ["path": "\(path)"])
         }
-        read.merge(imported)
         let replica = StoredReplica(
             read, named: name, isEssential: isEssential, isBroadcast: isBroadcast, observer: observer,
             storage: storage, logger: logger)
@@ -407,8 +408,6 @@ package struct QuorumError: Error, CustomStringConvertible {
 /// The file of a map without which the node must not start cannot be read completely.
 package struct DamagedMapError: Error, CustomStringConvertible {
     let path: String
-
-    package init(path: String) { self.path = path }
 
     package var description: String { "\(path) is damaged; copy it from another node" }
 }

@@ -18,17 +18,16 @@ package struct InvalidationSweeper: NodeComponent {
     private let logger: Logger
 
     package init(_ invalidations: Invalidations, store: RecordStore, digests: CacheMapShell, logger: Logger) {
-        (self.invalidations, self.store, self.digests, self.logger) = (invalidations, store, digests, logger)
+        self.invalidations = invalidations
+        self.store = store
+        self.digests = digests
+        self.logger = logger
     }
 
     package var stateUsage: [StateLimit: Int] { [.invalidations: invalidations.table.usage] }
 
     /// Sweeps after each change of the table, until the task is cancelled.
     package func run() async {
-        // After a failure, the next start imports them again.
-        if (try? await invalidations.persist()) != nil {
-            try? await BlockingThread.runPooled { try store.dropFormerInvalidations() }
-        }
         for await _ in invalidations.changes {
             // First, because the compaction forgets entries that have expired.
             await Self.sweep(invalidations.table, in: store, digests: digests, logger: logger)

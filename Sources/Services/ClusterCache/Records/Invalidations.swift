@@ -16,29 +16,25 @@ package final class Invalidations: Sendable {
     /// Has an element when the table has changed since the last one was taken; for the `InvalidationSweeper`.
     let changes: AsyncStream<Void>
 
-    /// Opens the maps, and adds the `former` entries of `RecordStore.formerInvalidations`.
+    /// Opens the maps.
     ///
     /// A `catchUp` waits until the `users` have applied the entries, and until `sweep` has deleted this node's records
     /// that a table invalidates, which stands for the entries that expired while this node was away.
     package init(
-        maps: ReplicatedMaps, former: [Invalidation] = [], users: ResultUsers, seed: UInt64,
+        maps: ReplicatedMaps, users: ResultUsers, seed: UInt64,
         sweep: @escaping @Sendable (InvalidationTable) async -> Void
     ) throws {
         let (changes, changed) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
-        (self.changes, clock) = (changes, maps.clock)
+        self.changes = changes
+        clock = maps.clock
         random = Mutex(SplitMix64(seed: seed))
-        steps = try maps.open(
-            Invalidation.self, named: "invalidations", importing: former.filter { ResultRevocation(former: $0) == nil }
-        ) { added, table in
+        steps = try maps.open(Invalidation.self, named: "invalidations") { added, table in
             var missed = InvalidationTable()
             if !missed.merge(table().horizons(forMissedAmong: added)).isEmpty { await sweep(missed) }
             for user in users.all { await user.invalidated(added) }
             changed.yield()
         }
-        rules = try maps.open(
-            ResultRevocation.self, named: "result-revocations",
-            importing: former.compactMap(ResultRevocation.init(former:))
-        ) { _, _ in
+        rules = try maps.open(ResultRevocation.self, named: "result-revocations") { _, _ in
             for user in users.all { await user.resultsRevoked() }
             changed.yield()
         }
@@ -125,10 +121,5 @@ package final class Invalidations: Sendable {
         // The file gets the horizons before the removals, so no crash forgets that a run is obsolete.
         steps.remove(steps.table.superseded)
         try? await steps.persist()
-    }
-
-    func persist() async throws {
-        try await steps.persist()
-        try await rules.persist()
     }
 }
