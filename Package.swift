@@ -318,8 +318,8 @@ let package = Package(
         target(
             "GRPCTransport", in: "Sources/API",
             [
-                "Admission", "Authorization", "ClusterModel", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "IPAddresses",
-                "Sockets", "Tasks", deque, grpcCore,
+                "Admission", "Authorization", "ClusterModel", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "HTTP",
+                "IPAddresses", "Sockets", "Tasks", deque, grpcCore,
             ]),
         target("Protos", in: "Sources/API", ["Interfaces", "LLB", grpcCore, grpcProtobuf, protobuf]),
         target("TraceExport", in: "Sources/API", ["GRPCTransport", "HTTP", "Tasks", "Telemetry", grpcCore, logging]),

@@ -124,6 +124,43 @@ extension EndToEnd {
             }
         }
 
+        @Test func `nodes and clients trust the system's CA bundle where another distribution keeps it`() async throws {
+            try await withWorkspace { workspace in
+                let network = try await NamespaceNetwork.make(["a"], in: workspace)
+                let (known, other) = (
+                    try await TestCertificates.make("known", in: workspace),
+                    try await TestCertificates.make("other", in: workspace)
+                )
+                let script =
+                    #"mount -t tmpfs tmpfs /etc/ssl && cp "$0/node/ca.crt" /etc/ssl/ca-bundle.pem && exec "$@""#
+                let suse = ["unshare", "--mount", "env", "-u", "SSL_CERT_FILE", "sh", "-c", script, known.directory]
+                let node = try TestNode(
+                    "a", in: workspace, keyFile: nil, namespace: network.namespace(of: "a"), launcher: suse,
+                    more: known.nodeFlags)
+                try await node.start()
+                func add(from server: TestCertificates, port: Int) async throws -> (status: Int32, errors: String) {
+                    let (files, client) = (server.directory + "/node/tls.", known.directory + "/client/tls.")
+                    let serve = [
+                        "openssl", "s_server", "-www", "-accept", "\(port)", "-cert", files + "crt", "-key",
+                        files + "key",
+                    ]
+                    let started = try workspace.start(network.command(on: "a", serve))
+                    try await eventually("the server listens") { started.output.contains("ACCEPT") }
+                    let build = [
+                        try TestNode.binary(), "build", "--addr", "tcp://localhost:1234", "--tlscert", client + "crt",
+                        "--tlskey", client + "key",
+                        try workspace.context("FROM scratch\nADD https://localhost:\(port)/f /"),
+                    ]
+                    let result = try await workspace.run(network.command(on: "a", suse + build))
+                    return (result.status, result.errors)
+                }
+                let trusted = try await add(from: known, port: 8443)
+                #expect(trusted.status == 0, "\(trusted.errors)")
+                let refusal = try await add(from: other, port: 8444).errors
+                #expect(refusal.contains("if the node lacks the server's CA"), "\(refusal)")
+            }
+        }
+
         @Test func `dial-stdio waits for a node that is starting`() async throws {
             try await withWorkspace { workspace in
                 let node = try TestNode("a", in: workspace, keyFile: nil)

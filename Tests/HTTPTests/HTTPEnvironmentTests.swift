@@ -1,7 +1,8 @@
 import Foundation
-import HTTP
 import RegistryFixtures
 import Testing
+
+@testable import HTTP
 
 /// Proxies and certificate authorities from the environment.
 @Suite struct HTTPEnvironmentTests {
@@ -59,6 +60,28 @@ import Testing
         }
         #expect(error?.description.contains("check HTTP_PROXY") == true)
         #expect(error?.description.contains("marker") == false)
+    }
+
+    @Test(arguments: [
+        ("etc/pki/tls/certs/ca-bundle.crt", "SSL_CERT_DIR"), ("etc/ssl/cert.pem", "SSL_CERT_DIR"),
+        ("etc/ssl/ca-bundle.pem", "SSL_CERT_DIR"), ("etc/ssl/certs/company.crt", "SSL_CERT_FILE"),
+    ])
+    func `the system's authorities are found as in Go, unless both variables replace them`(
+        path: String, otherVariable: String
+    ) throws {
+        let root = try DockerRegistry.certificates()
+        defer { try? FileManager.default.removeItem(atPath: root) }
+        let file = URL(filePath: root + "/" + path)
+        let pem = try String(contentsOfFile: root + "/ca.pem", encoding: .utf8)
+        try FileManager.default.createDirectory(at: file.deletingLastPathComponent(), withIntermediateDirectories: true)
+        var truncated = pem.split(separator: "\n")
+        truncated.remove(at: 3)
+        try (pem + truncated.joined(separator: "\n")).write(to: file, atomically: false, encoding: .utf8)
+        for environment in [[:], [otherVariable: "/nonexistent"]] {
+            #expect(SystemAuthorities(environment, root: root).pem == Array(pem.utf8))
+        }
+        let replaced = ["SSL_CERT_FILE": "/nonexistent", "SSL_CERT_DIR": "/nonexistent"]
+        #expect(SystemAuthorities(replaced, root: root).pem.isEmpty)
     }
 
     @Test func `an authority is trusted through SSL_CERT_FILE or SSL_CERT_DIR`() async throws {

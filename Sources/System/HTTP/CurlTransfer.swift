@@ -40,7 +40,7 @@ final class CurlTransfer {
         setRequest(transfer.request)
         setConnection()
         setProxy(environment.proxies.proxy(for: url), environment)
-        setTrust(transfer.request.trust, environment)
+        if transfer.request.url.lowercased().hasPrefix("https:") { setTrust(transfer.request.trust, environment) }
     }
 
     deinit {
@@ -221,10 +221,14 @@ final class CurlTransfer {
         guard let proxy else { return }
         // libcurl's default is 1080; a port in the URL has precedence.
         if proxy.hasPrefix("http://") { set(CURLOPT_PROXYPORT, 80) }
-        if proxy.hasPrefix("https://") { setCertificates(CURLOPT_PROXY_CAINFO_BLOB, environment.authorities) }
+        guard proxy.hasPrefix("https://") else { return }
+        setCertificates(
+            CURLOPT_PROXY_CAINFO_BLOB, environment.authorities.pem,
+            replacing: [CURLOPT_PROXY_CAINFO, CURLOPT_PROXY_CAPATH])
     }
 
-    private func setCertificates(_ option: CURLoption, _ pem: [UInt8]) {
+    private func setCertificates(_ option: CURLoption, _ pem: [UInt8], replacing paths: [CURLoption]) {
+        for path in paths { _ = peerbuild_curl_set_text(easy, path, nil) }
         guard !pem.isEmpty else { return }
         pem.withUnsafeBytes { _ = peerbuild_curl_set_blob(easy, option, $0.baseAddress, $0.count) }
     }
@@ -234,11 +238,9 @@ final class CurlTransfer {
             set(CURLOPT_SSL_VERIFYPEER, 0)
             set(CURLOPT_SSL_VERIFYHOST, 0)
         }
-        // These replace the system's bundle; its directory of certificates stays in use.
-        setCertificates(CURLOPT_CAINFO_BLOB, environment.authorities + trust.authorities)
-        if !environment.trustsSystem {
-            for option in [CURLOPT_CAINFO, CURLOPT_CAPATH] { _ = peerbuild_curl_set_text(easy, option, nil) }
-        }
+        setCertificates(
+            CURLOPT_CAINFO_BLOB, environment.authorities.pem + trust.authorities,
+            replacing: [CURLOPT_CAINFO, CURLOPT_CAPATH])
         if let certificate = trust.certificate { set(CURLOPT_SSLCERT, certificate) }
         if let key = trust.key { set(CURLOPT_SSLKEY, key) }
     }

@@ -1,5 +1,6 @@
 internal import COpenSSL
 internal import Glibc
+internal import HTTP
 
 /// The certificates and settings of a TLS client or server.
 ///
@@ -106,8 +107,8 @@ package final class TLSContext: @unchecked Sendable {
         if let path = files.authority {
             try check(.authority, path) { SSL_CTX_load_verify_locations(pointer, path, nil) }
             if isServer { SSL_CTX_set_client_CA_list(pointer, SSL_load_client_CA_file(path)) }
-        } else {
-            SSL_CTX_set_default_verify_paths(pointer)
+        } else if !isServer {
+            trust(HTTPEnvironment.process.authorities.pem)
         }
         if let path = files.certificate {
             try check(.certificate, path) { SSL_CTX_use_certificate_chain_file(pointer, path) }
@@ -118,6 +119,19 @@ package final class TLSContext: @unchecked Sendable {
             // A key of another algorithm than the certificate's passes the call above.
             if files.certificate != nil { try check(.key, path) { SSL_CTX_check_private_key(pointer) } }
         }
+    }
+
+    private func trust(_ pem: [UInt8]) {
+        pem.withUnsafeBytes { bytes in
+            guard let input = BIO_new_mem_buf(bytes.baseAddress, Int32(clamping: bytes.count)) else { return }
+            defer { BIO_free(input) }
+            while let certificate = PEM_read_bio_X509(input, nil, nil, nil) {
+                X509_STORE_add_cert(SSL_CTX_get_cert_store(pointer), certificate)
+                X509_free(certificate)
+            }
+        }
+        // The end of the input counts as an error.
+        ERR_clear_error()
     }
 
     private func check(_ part: FileError.Part, _ path: String, _ load: () -> Int32) throws(FileError) {

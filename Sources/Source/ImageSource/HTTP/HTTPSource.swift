@@ -232,6 +232,7 @@ package final class HTTPSource: Sendable {
             if entry.isPublic == true { try cache.store(entry, for: requestKey, in: context.scope) }
             return entry
         } catch let failure as HTTPError {
+            guard failure.kind != .tls else { throw HTTPSourceError.tls(url, failure.description) }
             throw HTTPSourceError.unreachable(url, failure.description)
         }
     }

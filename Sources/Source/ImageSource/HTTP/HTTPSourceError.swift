@@ -4,6 +4,7 @@ package import OCI
 package enum HTTPSourceError: Error, Sendable, CustomStringConvertible {
     case status(String, Int, String)
     case unreachable(String, String)
+    case tls(String, String)
     case checksum(String, wanted: Digest, actual: Digest)
     /// The signature check failed: the URL and the verifier's message.
     case signature(String, String)
@@ -23,6 +24,9 @@ package enum HTTPSourceError: Error, Sendable, CustomStringConvertible {
                     ? "; pass credentials for this host in the secret HTTP_AUTH_HEADER_HOST" : "")
         case .unreachable(let url, let why):
             "failed to load \(url): \(why); check the address and the network of the node"
+        case .tls(let url, let why):
+            "failed to load \(url): \(why); if the node lacks the server's CA, add it to /etc/ssl/certs or set "
+                + "SSL_CERT_FILE, and restart the node"
         case .checksum(let url, let wanted, let actual):
             "digest mismatch for \(url): \(actual) (expected: \(wanted))"
         case .signature(let url, let why): "failed to verify pgp signature of \(url): \(why)"
