@@ -30,8 +30,55 @@ internal import Testing
         #expect(error?.description.hasPrefix("config.json: ") == true)
     }
 
-    @Test func `a missing config.json means no credentials`() async throws {
-        #expect(try await DockerConfig(directory: "/no/such/directory").credentials(forHost: "r") == nil)
+    /// Returns the user name for `r`, and the warnings.
+    private static func load(file: String?, variable: String = "") async throws -> (user: String?, warnings: [String]) {
+        let home = NSTemporaryDirectory() + "docker-config-" + UUID().uuidString
+        try FileManager.default.createDirectory(atPath: home + "/.docker", withIntermediateDirectories: true)
+        defer { try? FileManager.default.removeItem(atPath: home) }
+        try file?.write(toFile: home + "/.docker/config.json", atomically: false, encoding: .utf8)
+        var warnings: [String] = []
+        let config = DockerConfig(environment: ["HOME": home, "DOCKER_CONFIG": "", "DOCKER_AUTH_CONFIG": variable]) {
+            warnings.append($0)
+        }
+        return (try await config.credentials(forHost: "r")?.username, warnings)
+    }
+
+    private static let file = #"{"auths": {"r": {"username": "file", "password": "p"}}}"#
+    /// The user is `env`.
+    private static let variable = #"{"auths": {"r": {"auth": "ZW52OnA="}}}"#
+
+    @Test(arguments: [nil, "", "\n", "{}", "null", #"{"auths": null}"#, #"{"auths": {"r": null}}"#])
+    func `a missing or blank config.json means no credentials`(file: String?) async throws {
+        #expect(try await Self.load(file: file) == (nil, []))
+    }
+
+    @Test(arguments: [
+        file + "\n" + variable, file + "}", #"{"Auths": {"r": {"Username": "file", "Password": "p"}}}"#,
+        #"{"auths": {"r": {"auth": "ZmlsZ\nTpw"}}}"#,
+    ])
+    func `config.json is read as leniently as by Go`(file: String) async throws {
+        #expect(try await Self.load(file: file) == ("file", []))
+    }
+
+    @Test(arguments: [nil, file, #"{"credsStore": "absent"}"#])
+    func `DOCKER_AUTH_CONFIG has precedence over the file and its helpers`(file: String?) async throws {
+        #expect(try await Self.load(file: file, variable: Self.variable) == ("env", []))
+    }
+
+    @Test func `hosts that DOCKER_AUTH_CONFIG lacks come from the file`() async throws {
+        let other = Self.variable.replacing(#""r""#, with: #""other""#)
+        #expect(try await Self.load(file: Self.file, variable: other) == ("file", []))
+    }
+
+    @Test(arguments: ["marker", #"{"auths": {"r": {"auth": "marker!"}}}"#, #"["marker"]"#])
+    func `a malformed file or variable gives a warning without its content`(text: String) async throws {
+        let results = [
+            try await Self.load(file: text, variable: Self.variable),
+            try await Self.load(file: Self.file, variable: text),
+        ]
+        #expect(results.map(\.user) == ["env", "file"])
+        #expect(results.map(\.warnings.count) == [1, 1])
+        #expect(!results.flatMap(\.warnings).joined().contains("marker"))
     }
 
     @Test func `the error for a missing credential helper includes its name`() async throws {

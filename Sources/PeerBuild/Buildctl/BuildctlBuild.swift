@@ -48,7 +48,7 @@ struct BuildctlBuild: AsyncParsableCommand {
         try plan.rejectArchiveOnTerminal()
         for warning in plan.warnings { Terminal.printError("warning: \(warning)") }
         var request = plan.request
-        request.credentials = try BuildRunner.credentials(environment)
+        request.credentials = BuildRunner.credentials(environment)
         let reference = ClientBuild.randomID()
         request.reference = reference
         // As in buildctl, `auto` gives way to BUILDKIT_PROGRESS.

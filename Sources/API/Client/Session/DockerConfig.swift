@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 internal import Tasks
 
 /// The Docker CLI's registry credentials: `config.json` with `auths`, `credHelpers` and `credsStore`.
@@ -9,20 +10,6 @@ package struct DockerConfig: Sendable, Hashable {
         package var secret: String
     }
 
-    private struct File: Decodable {
-        var auths: [String: Entry]?
-        var credHelpers: [String: String]?
-        var credsStore: String?
-    }
-
-    private struct Entry: Decodable, Hashable {
-        var auth: String?
-        var username: String?
-        var password: String?
-        var identitytoken: String?
-        var registrytoken: String?
-    }
-
     private struct HelperResponse: Decodable {
         var Username: String
         var Secret: String
@@ -30,9 +17,12 @@ package struct DockerConfig: Sendable, Hashable {
 
     /// The user name with which helpers mark an identity token.
     private static let tokenUser = "<token>"
+    private static let variable = "DOCKER_AUTH_CONFIG"
     private static let hubHosts: Set<String> = ["docker.io", "index.docker.io", "registry-1.docker.io"]
     private static let hubKey = "https://index.docker.io/v1/"
 
+    /// The credentials of `DOCKER_AUTH_CONFIG`, which have precedence over helpers and the file.
+    private var overrides: [String: Credentials] = [:]
     private var auths: [String: Credentials] = [:]
     private var registryTokens: [String: String] = [:]
     private var helpers: [String: String] = [:]
@@ -41,37 +31,73 @@ package struct DockerConfig: Sendable, Hashable {
     /// Creates a configuration without credentials.
     package init() {}
 
-    /// Reads `config.json` in `directory`.
+    /// Reads `config.json` and `DOCKER_AUTH_CONFIG` as the Docker CLI does.
     ///
-    /// A missing file means no credentials.
-    package init(directory: String) throws(DockerConfigError) {
-        let path = directory + "/config.json"
-        guard let data = FileManager.default.contents(atPath: path) else {
-            self.init()
-            return
+    /// A missing or blank one has no credentials, and one that cannot be used only causes a warning.
+    package init(environment: [String: String], warn: (String) -> Void) {
+        func variable(_ name: String) -> String? { environment[name].flatMap { $0.isEmpty ? nil : $0 } }
+        let home = variable("HOME") ?? getpwuid(getuid()).map { String(cString: $0.pointee.pw_dir) } ?? ""
+        let path = (variable("DOCKER_CONFIG") ?? home + "/.docker") + "/config.json"
+        if let data = FileManager.default.contents(atPath: path) {
+            do { try read(Array(data), path: path) } catch { warn("\(error); correct the file to use its credentials") }
+        } else if access(path, F_OK) == 0 || errno == EACCES {
+            warn("\(path) cannot be read; make it a file that user \(getuid()) may read")
         }
-        try self.init(json: Array(data), path: path)
+        do { overrides = try Self.overrides(in: variable(Self.variable) ?? "") } catch {
+            warn("\(error); the variable is ignored")
+        }
     }
 
-    package init(json: [UInt8], path: String) throws(DockerConfigError) {
-        let file: File
-        do { file = try JSONDecoder().decode(File.self, from: Data(json)) } catch {
-            throw .malformed(path: path, reason: "\(error)")
-        }
-        store = file.credsStore.flatMap { $0.isEmpty ? nil : $0 }
-        helpers = file.credHelpers ?? [:]
-        for (key, entry) in file.auths ?? [:] {
-            if let credentials = try Self.credentials(entry, key: key, path: path) {
-                auths[Self.host(of: key)] = credentials
+    package init(json: [UInt8], path: String) throws(DockerConfigError) { try read(json, path: path) }
+
+    private mutating func read(_ json: [UInt8], path: String) throws(DockerConfigError) {
+        let file = try Self.firstObject(in: json, path: path)
+        store = file.text("credsStore")
+        for helper in file.field("credHelpers")?.members ?? [] { helpers[helper.name] = helper.value.string }
+        var failure: DockerConfigError?
+        for entry in file.field("auths")?.members ?? [] {
+            let host = Self.host(of: entry.name)
+            do { auths[host] = try Self.credentials(entry.value, key: entry.name, path: path) ?? auths[host] } catch {
+                failure = error
             }
-            if let token = entry.registrytoken, !token.isEmpty { registryTokens[Self.host(of: key)] = token }
+            if let token = entry.value.text("registrytoken") { registryTokens[host] = token }
         }
+        if let failure { throw failure }
     }
 
-    private static func credentials(_ entry: Entry, key: String, path: String) throws(DockerConfigError) -> Credentials?
-    {
-        if let token = entry.identitytoken, !token.isEmpty { return Credentials(username: "", secret: token) }
-        if let auth = entry.auth, !auth.isEmpty {
+    /// Like Go's decoder, this ignores what follows the object, such as a second one that a script has appended.
+    private static func firstObject(in json: [UInt8], path: String) throws(DockerConfigError) -> JSONValue {
+        guard json.contains(where: { $0 > UInt8(ascii: " ") }) else { return .object([]) }
+        let ends = json.indices.lazy.filter { json[$0] == UInt8(ascii: "}") }
+        guard
+            let object = JSONValue(parsing: json) ?? ends.compactMap({ JSONValue(parsing: Array(json[...$0])) }).first,
+            object == .null || object == .object(object.members)
+        else { throw .malformed(path: path, reason: "it is not a JSON object") }
+        return object
+    }
+
+    /// The Docker CLI rejects the whole variable if it has any other field.
+    private static func overrides(in text: String) throws(DockerConfigError) -> [String: Credentials] {
+        let object = try firstObject(in: Array(text.utf8), path: variable)
+        let entries = object.field("auths")?.members ?? []
+        guard object.members.allSatisfy({ $0.name.lowercased() == "auths" }),
+            entries.allSatisfy({ $0.value.members.count == 1 && $0.value.text("auth") != nil })
+        else {
+            throw .malformed(path: variable, reason: #"it is not of the form {"auths":{"HOST":{"auth":"BASE64"}}}"#)
+        }
+        var found: [String: Credentials] = [:]
+        for entry in entries {
+            found[host(of: entry.name)] = try credentials(entry.value, key: entry.name, path: variable)
+        }
+        return found
+    }
+
+    private static func credentials(
+        _ entry: JSONValue, key: String, path: String
+    ) throws(DockerConfigError) -> Credentials? {
+        if let token = entry.text("identitytoken") { return Credentials(username: "", secret: token) }
+        // `base64` breaks long lines.
+        if let auth = entry.text("auth")?.filter({ !$0.isNewline }) {
             guard let data = Data(base64Encoded: auth) else {
                 throw .malformed(path: path, reason: "auths[\"\(key)\"].auth is not base64")
             }
@@ -81,7 +107,9 @@ package struct DockerConfig: Sendable, Hashable {
             }
             return Credentials(username: String(text[..<colon]), secret: String(text[text.index(after: colon)...]))
         }
-        guard let username = entry.username, let password = entry.password else { return nil }
+        guard let username = entry.field("username")?.string, let password = entry.field("password")?.string else {
+            return nil
+        }
         return Credentials(username: username, secret: password)
     }
 
@@ -98,14 +126,19 @@ package struct DockerConfig: Sendable, Hashable {
     /// May run a credential helper.
     package func credentials(forHost host: String) async throws(DockerConfigError) -> Credentials? {
         let name = Self.host(of: host)
+        if let credentials = overrides[name] { return credentials }
         let server = name == "docker.io" ? Self.hubKey : name
         let helper = helpers.first { Self.host(of: $0.key) == name }?.value ?? store
-        if let helper, let credentials = try await Self.runHelper(helper, server) { return credentials }
+        if let helper, !helper.isEmpty, let credentials = try await Self.runHelper(helper, server) {
+            return credentials
+        }
         return auths[name]
     }
 
     /// The bearer token that is configured for a registry host (`registrytoken`), if any.
-    package func registryToken(forHost host: String) -> String? { registryTokens[Self.host(of: host)] }
+    package func registryToken(forHost host: String) -> String? {
+        overrides[Self.host(of: host)] == nil ? registryTokens[Self.host(of: host)] : nil
+    }
 
     /// Less than the minute for which a node waits for credentials, so that the error names the helper.
     private static let helperTimeout = Duration.seconds(50)
@@ -142,6 +175,15 @@ package struct DockerConfig: Sendable, Hashable {
         }
         return Credentials(username: answer.Username == tokenUser ? "" : answer.Username, secret: answer.Secret)
     }
+}
+
+extension JSONValue {
+    /// Go matches the names of fields without regard to case.
+    fileprivate func field(_ name: String) -> JSONValue? {
+        members.last { $0.name.lowercased() == name.lowercased() }?.value
+    }
+
+    fileprivate func text(_ name: String) -> String? { field(name)?.string.flatMap { $0.isEmpty ? nil : $0 } }
 }
 
 /// A failure to read credentials.
