@@ -75,6 +75,41 @@ extension EndToEnd {
             }
         }
 
+        @Test func `a rootless node keeps the device files in /dev, and lets no step see their replacements`()
+            async throws
+        {
+            try await withWorkspace { workspace in
+                let base = try await BaseImage.make(in: workspace)
+                let context = try workspace.context(
+                    """
+                    FROM base AS devices
+                    ADD devices.tar /
+                    RUN test -c /dev/null && touch /ran
+                    FROM base AS mounted
+                    RUN --mount=from=devices,target=/mnt true
+                    FROM base
+                    COPY --from=devices / /
+                    RUN --mount=from=devices,source=/bin,target=/mnt test -e /ran
+                    """)
+                let prepare = """
+                    cd "$0"; mkdir -p dev/disk; mknod dev/null c 1 3; mknod dev/disk/a b 7 1; ln dev/null dev/same
+                    tar --sort=name -cf devices.tar dev; rm -r dev
+                    """
+                try await workspace.check(["sh", "-ec", prepare, context])
+                try await workspace.check(["chown", "-R", "4711", workspace.path])
+                let node = try TestNode(
+                    "a", in: workspace, keyFile: nil, launcher: try await OrdinaryUser(in: workspace).launcher)
+                try await node.start()
+                try await node.mustBuild(context, base: base, ["-o", "type=oci,dest=\(context).tar"])
+                let list = #"for blob in $(tar -tf "$0"); do tar -xOf "$0" $blob | tar -tvz; done 2>/dev/null; true"#
+                let files = try await workspace.check(["sh", "-c", list, context + ".tar"])
+                #expect(files.contains(/(?m)^c.* 1,3 .* dev\/null$/), "\(files)")
+                #expect(files.contains(/(?m)^b.* 7,1 .* dev\/disk\/a$/), "\(files)")
+                let refusal = try await node.build(context, base: base, ["--target", "mounted"]).errors
+                #expect(refusal.contains("the mount at /mnt has device files"), "\(refusal)")
+            }
+        }
+
         /// Checks that steps which need more than a rootless node can do run on the other node, which also sends the
         /// result.
         private static func checkRefusals(

@@ -110,8 +110,8 @@ internal import Transfer
             let script = "tar -cf a -C /etc passwd && xz -0 <a >small && xz --lzma2=preset=0,dict=128MiB <a >large"
             try #require(try ChildProcess(["/bin/sh", "-c", script], directory: fixture.root).wait() == 0)
             func unpack(_ name: String, isUntrusted: Bool) throws -> Bool {
-                try ArchiveUnpacker(tree: tree, owner: nil, quota: quota, isUntrusted: isUntrusted)
-                    .unpack(tree.open(name, O_RDONLY), named: name, into: "/to")
+                var unpacker = ArchiveUnpacker(tree: tree, owner: nil, quota: quota, isUntrusted: isUntrusted)
+                return try unpacker.unpack(tree.open(name, O_RDONLY), named: name, into: "/to")
             }
             #expect(try unpack("small", isUntrusted: true))
             #expect(try unpack("large", isUntrusted: false))

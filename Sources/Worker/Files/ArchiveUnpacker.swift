@@ -4,6 +4,7 @@ internal import Glibc
 internal import OCI
 internal import Processes
 internal import Tasks
+internal import Transfer
 
 /// Unpacks a tar archive, compressed or not, as `ADD` does.
 ///
@@ -12,6 +13,8 @@ struct ArchiveUnpacker {
     let tree: RootedTree
     let owner: FileActions.Owner?
     let quota: WriteQuota
+    /// The device files that got an empty placeholder, as in `CopiedContents.files`; nil creates real ones.
+    var devices: [[UInt8]: LayerEntry.Kind]?
     var isUntrusted = DiskWrite.account?.isUntrusted == true
 
     /// The memory of `xz` for an untrusted scope, outside any cgroup; `xz -9` needs 65 MiB, and bzip2 at most 4 MB.
@@ -23,7 +26,7 @@ struct ArchiveUnpacker {
     private static let signatureBytes = 6
 
     /// Unpacks the file into the directory `target`; returns false without changes if it is not an archive.
-    func unpack(_ file: FileDescriptor, named name: String, into target: String) throws -> Bool {
+    mutating func unpack(_ file: FileDescriptor, named name: String, into target: String) throws -> Bool {
         var head = [UInt8](repeating: 0, count: Self.signatureBytes)
         let count = pread(file.number, &head, head.count, 0)
         do {
@@ -38,7 +41,7 @@ struct ArchiveUnpacker {
     }
 
     /// Unpacks a stream; returns false without changes if it does not start with a tar header.
-    private func extract(_ file: OpenFile, _ form: ArchiveStream.Form, into target: String) throws -> Bool {
+    private mutating func extract(_ file: OpenFile, _ form: ArchiveStream.Form, into target: String) throws -> Bool {
         let stream = ArchiveStream(file, form, checkCancellation: quota.checkCancellation)
         // Only tar archives are unpacked; any other compressed file, even a corrupt one, is copied unchanged.
         do {
@@ -50,13 +53,17 @@ struct ArchiveUnpacker {
         // The target is the archive's root, so its links cannot reach the rest of the tree.
         let directory = try tree.open(target, O_RDONLY | O_DIRECTORY)
         var extractor = TarExtractor(tree: try RootedTree(directory.procPath), owner: owner, quota: quota)
+        if devices != nil { extractor.devices = [:] }
         try extractor.extract(stream)
+        let slash = UInt8(ascii: "/")
+        let prefix = try tree.resolve(target).components.flatMap { $0 + [slash] }
+        for (path, kind) in extractor.devices ?? [:] { devices?[prefix + path.drop { $0 == slash }] = kind }
         try stream.finish()
         return true
     }
 
     /// Unpacks a file that the external program `name` decompresses.
-    private func extract(
+    private mutating func extract(
         _ file: FileDescriptor, by name: String, _ shown: String, into target: String
     ) throws -> Bool {
         guard let program = ChildProcess.findProgram(name, in: Self.searchPath) else {

@@ -94,7 +94,12 @@ struct FileActions {
         var copier = TreeCopier(
             try options(action, owner), from: snapshots, to: tree, placeholders: writesContent ? nil : copied,
             quota: quota)
-        defer { if !writesContent { copied = copier.copied } }
+        var unpacker = ArchiveUnpacker(
+            tree: tree, owner: owner, quota: quota, devices: copier.defersDevices ? [:] : nil)
+        defer {
+            if !writesContent { copied = copier.copied }
+            copied.files.merge(unpacker.devices ?? [:]) { $1 }
+        }
         var made: [RootedTree.Location] = []
         for path in paths {
             guard let node = try source.find(path, followsLast: action.followSymlink) else {
@@ -105,8 +110,7 @@ struct FileActions {
                 throw OperationError.notFound(path: required.hasPrefix("/") ? required : "/\(required)")
             }
             if action.attemptUnpackDockerCompatibility, let file = try snapshots.open(node),
-                try ArchiveUnpacker(tree: tree, owner: owner, quota: quota).unpack(
-                    file, named: node.entry.displayPath, into: action.dest)
+                try unpacker.unpack(file, named: node.entry.displayPath, into: action.dest)
             {
                 continue
             }

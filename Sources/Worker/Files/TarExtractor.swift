@@ -11,6 +11,9 @@ struct TarExtractor {
     let owner: FileActions.Owner?
     let quota: WriteQuota
 
+    /// The device files that got an empty placeholder, by their paths without links; nil creates real ones.
+    var devices: [[UInt8]: LayerEntry.Kind]?
+
     /// The time of each directory's first entry, by its path without links.
     var directoryTimes: [[UInt8]: timespec] = [:]
     /// The size of the paths of all directory entries.
@@ -39,14 +42,25 @@ struct TarExtractor {
         if let existing = tree.status(location), entry.kind != .directory || !existing.isDirectory {
             try FileTree.remove(name, in: parent, shown: shown)
         }
+        devices?[location.bytes] = nil
         switch entry.kind {
         case .file: try makeFile(parent, name, entry, &reader, shown)
         case .hardlink:
-            let (targetParent, targetName) = try tree.openParent(of: try locate(entry.linkName, shown))
+            let target = try locate(entry.linkName, shown)
+            let (targetParent, targetName) = try tree.openParent(of: target)
+            if let device = devices?[target.bytes] { devices?[location.bytes] = device }
             // A hard link shares the owner, mode and time of its target.
             return try SystemError.check(linkat(targetParent.number, targetName, parent.number, name, 0), "link", shown)
         case .symlink:
             try SystemError.check(symlinkat(entry.linkName.cString, parent.number, name), "symlink", shown)
+        // The character device 0:0 is overlayfs' whiteout, which any user may create.
+        case .characterDevice where devices != nil && (entry.major, entry.minor) != (0, 0),
+            .blockDevice where devices != nil:
+            try SystemError.check(mknodat(parent.number, name, S_IFREG | 0o600, 0), "create", shown)
+            devices?[location.bytes] =
+                entry.kind == .blockDevice
+                ? .blockDevice(major: entry.major, minor: entry.minor)
+                : .characterDevice(major: entry.major, minor: entry.minor)
         case .characterDevice, .blockDevice, .fifo:
             let type = entry.kind == .fifo ? S_IFIFO : entry.kind == .blockDevice ? S_IFBLK : S_IFCHR
             let device = DeviceNumber(major: entry.major, minor: entry.minor).encoded

@@ -106,6 +106,9 @@ struct TreeCopier {
         (copied, usesPlaceholders) = (placeholders ?? CopiedContents(), placeholders != nil)
     }
 
+    /// Whether device files get placeholders too, because this node cannot create them.
+    var defersDevices: Bool { usesPlaceholders && UserNamespace.current != nil }
+
     /// Copies one entry, whose parent must exist in the target.
     ///
     /// `overwritesMetadata` makes an existing directory take the source's owner, mode and time. With `listing`, the
@@ -167,6 +170,9 @@ struct TreeCopier {
             if !usesPlaceholders { try snapshots.open(source)?.copy(to: file, size: size, name: target.shown) }
         case .symlink(let destination):
             try SystemError.check(symlinkat(destination.cString, directory, target.name), "symlink", target.shown)
+        case .characterDevice where defersDevices, .blockDevice where defersDevices:
+            try makeNode(S_IFREG)
+            copied.files[target.path] = kind
         case .characterDevice(let major, let minor): try makeNode(S_IFCHR, major, minor)
         case .blockDevice(let major, let minor): try makeNode(S_IFBLK, major, minor)
         case .fifo: try makeNode(S_IFIFO)

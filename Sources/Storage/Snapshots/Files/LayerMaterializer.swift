@@ -42,6 +42,9 @@ struct LayerMaterializer: Sendable {
         }
         for entry in entries {
             guard let target = entry.linkTarget else { continue }
+            guard entry.isBelowDev || manifest.entry(at: target)?.isUnpackedAsSocket != true else {
+                throw .system(call: "mknodat", path: entry.displayPath, code: EPERM)
+            }
             let source = try root.entry(beneath: target)
             try finder.entry(at: entry.path).perform("linkat") { directory, name in
                 withCPath(source.name) { linkat(source.directory.number, $0, directory, name, 0) }
@@ -61,6 +64,7 @@ struct LayerMaterializer: Sendable {
         }
         switch entry.kind {
         case .directory, .hardlink: return
+        case _ where indexed != nil && entry.isUnpackedAsSocket: try makeNode(S_IFSOCK | 0o600)
         case .whiteout: return try makeNode(S_IFCHR)
         case .file(let size, let content): return try makeFile(index, size: size, content, at: target)
         case .symlink(let destination): try target.perform("symlinkat") { symlinkat(destination.cString, $0, $1) }

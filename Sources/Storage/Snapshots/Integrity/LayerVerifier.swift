@@ -200,7 +200,8 @@ package struct LayerVerifier: Sendable {
     ) throws(SnapshotError) -> LayerDamage.Kind? {
         let status = try DirectoryEntry(directory: root, name: entry.path[...], path: entry.path).status()
         if let target = entry.linkTarget, root.status(of: target.cString)?.st_ino != status.st_ino { return .type }
-        guard hasKind(of: entry, status, root: root) else { return .type }
+        let isSocket = status.st_mode & S_IFMT == S_IFSOCK && entry.isUnpackedAsSocket
+        guard isSocket || hasKind(of: entry, status, root: root) else { return .type }
         if case .file(0, _) = entry.kind, status.st_size > 0 { return .content }
         if case .whiteout = entry.kind { return nil }
         guard hasMetadata(of: entry, status), try hasAttributes(of: entry, root: root) else { return .metadata }

@@ -54,6 +54,7 @@ final class StepMounts {
     func mountRoot(_ mount: Pb_Mount) throws -> RootedTree {
         let work = try prepare(mount)
         let path = try Self.locate(mount.selector, in: work.path, wantsDirectory: true)
+        if !Self.components(mount.selector).isEmpty { try Self.rejectDevices(in: path, of: work.path, at: "/") }
         let tree = try RootedTree(path)
         contents.append(Content(destination: [], tree: tree))
         return tree
@@ -243,8 +244,31 @@ final class StepMounts {
         } else {
             source = try prepare(mount).path
         }
-        source = try Self.locate(mount.selector, in: source, wantsDirectory: false)
+        let top = source
+        source = try Self.locate(mount.selector, in: top, wantsDirectory: false)
+        // An SBOM scanner lists only packages, so devices do not change its result.
+        if !(mount.readonly && mount.dest.hasPrefix("/run/src/")) {
+            try Self.rejectDevices(in: source, of: top, at: mount.dest)
+        }
         append(bind(source, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), content: source, isWritable: !isView)
+    }
+
+    /// Throws if `source` shows one of the sockets that replace the device files below `top`/dev on a rootless node.
+    private static func rejectDevices(in source: String, of top: String, at destination: String) throws {
+        guard UserNamespace.current != nil else { return }
+        let (devices, shown) = (
+            try RootedTree(top).realPath(of: "/", wantsDirectory: true) + "/dev", components(source)
+        )
+        let isWhole = source == top || shown == components(devices).dropLast()
+        var paths = isWhole ? [devices] : shown.starts(with: components(devices)) ? [source] : []
+        while let path = paths.popLast() {
+            let type = (stat.of(path, followingLinks: false)?.st_mode ?? 0) & S_IFMT
+            if type == S_IFDIR { paths += (DirectoryListing.names(path) ?? []).map { path + "/" + $0 } }
+            guard type == S_IFSOCK else { continue }
+            throw OperationError.needsRoot(
+                "the mount at \(destination) has device files, which a rootless node cannot create; "
+                    + "mount a directory without /dev")
+        }
     }
 
     private func addTmpfs(_ mount: Pb_Mount) {
