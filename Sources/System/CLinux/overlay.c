@@ -166,7 +166,7 @@ int linux_open_binfmt_misc(void) {
     int context = (int)syscall(SYS_fsopen, "binfmt_misc", FSOPEN_CLOEXEC);
     if (context < 0) return -errno;
     int root = fs_config(context, FSCONFIG_CMD_CREATE, NULL, NULL);
-    if (root == 0) root = (int)syscall(SYS_fsmount, context, FSMOUNT_CLOEXEC, MOUNT_ATTR_RDONLY);
+    if (root == 0) root = (int)syscall(SYS_fsmount, context, FSMOUNT_CLOEXEC, 0);
     if (root < 0) root = -errno;
     close(context);
     return root;

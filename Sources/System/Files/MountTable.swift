@@ -65,7 +65,7 @@ package enum MountTable {
         }
     }
 
-    /// Mounts binfmt_misc read-only without attaching it to a directory, and returns its root.
+    /// Mounts binfmt_misc without attaching it to a directory, and returns its root.
     package static func openBinfmtMisc() throws(SystemError) -> FileDescriptor {
         try .checked(linux_open_binfmt_misc(), "mount", "binfmt_misc")
     }

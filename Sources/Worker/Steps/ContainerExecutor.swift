@@ -144,7 +144,9 @@ package final class ContainerExecutor: Sendable {
                 defer { agents.finish() }
                 do {
                     let (outputs, capture) = try await BlockingThread.run { [self] in
-                        try OperationError.ofOperation { try run(request, cancellation, agents) }
+                        try OperationError.ofOperation {
+                            try BundledEmulators.providing(platform) { try run(request, cancellation, agents) }
+                        }
                     }
                     if let capture, op.proxyNetwork != .off { await context.session?.record(capture) }
                     return outputs

@@ -2,6 +2,7 @@ internal import Files
 internal import Glibc
 internal import LLB
 internal import OCI
+internal import Processes
 
 /// Detects the platforms that this host can run through binfmt_misc emulators.
 package enum Emulation {
@@ -11,7 +12,7 @@ package enum Emulation {
     private static let compatible = ["amd64": "386", "arm64": "arm"]
 
     /// The start of an ELF executable of each architecture; machine numbers are those of elf.h.
-    private static let headers = [
+    static let headers = [
         "amd64": header(62), "arm64": header(183), "riscv64": header(243), "ppc64le": header(21),
         "ppc64": header(21, isBigEndian: true), "s390x": header(22, isBigEndian: true), "386": header(3, bits: 32),
         "mips64le": header(8), "mips64": header(8, isBigEndian: true), "mipsle": header(8, bits: 32),
@@ -31,26 +32,40 @@ package enum Emulation {
         return bytes + [UInt8](repeating: 0, count: 64 - bytes.count)
     }
 
+    /// Whether this process shares the host's handlers; the inode is the kernel's PROC_USER_INIT_INO.
+    static let isInInitialNamespace = stat.of("/proc/self/ns/user", followingLinks: true)?.st_ino == 0xEFFF_FFFD
+
     /// A private binfmt_misc mount for a node in a container, where the host's handlers apply but are usually not
     /// mounted.
     ///
     /// It is nil outside the initial user namespace, where a mount would create an empty table that hides the host's.
-    private static let privateMount: FileDescriptor? = {
-        // PROC_USER_INIT_INO of the kernel.
-        let initialNamespace: ino_t = 0xEFFF_FFFD
-        guard stat.of("/proc/self/ns/user", followingLinks: true)?.st_ino == initialNamespace else { return nil }
-        return try? MountTable.openBinfmtMisc()
-    }()
+    static let privateMount = isInInitialNamespace ? try? MountTable.openBinfmtMisc() : nil
 
-    /// The architectures for which an emulator is registered now, sorted by name.
-    package static var architectures: [String] {
-        guard let directory = access(handlers + "/status", F_OK) == 0 ? handlers : privateMount?.procPath,
-            FileDescriptor.text(at: directory + "/status") == "enabled\n"
-        else { return [] }
-        let names = (DirectoryListing.names(directory) ?? []).filter { $0 != "status" && $0 != "register" }
-        let found = names.compactMap { FileDescriptor.text(at: "\(directory)/\($0)") }.flatMap(architectures(of:))
-        return Set(found).sorted()
+    /// The architectures for which an emulator is registered now or can be registered for a step, sorted by name.
+    package static var architectures: [String] { registered.union(BundledEmulators.paths.keys).sorted() }
+
+    /// The architectures of the handlers that other programs have registered.
+    static var registered: Set<String> {
+        guard let directory = access(handlers + "/status", F_OK) == 0 ? handlers : privateMount?.procPath else {
+            return probed
+        }
+        guard FileDescriptor.text(at: directory + "/status") == "enabled\n" else { return [] }
+        let names = (DirectoryListing.names(directory) ?? []).filter {
+            $0 != "status" && $0 != "register" && !$0.hasPrefix(BundledEmulators.namePrefix)
+        }
+        return Set(names.compactMap { FileDescriptor.text(at: "\(directory)/\($0)") }.flatMap(architectures(of:)))
     }
+
+    /// The emulated architectures where the handlers cannot be read, as in a rootless container.
+    ///
+    /// The kernel starts a file that has only a header if a handler matches it. The emulator then rejects the file.
+    private static let probed = Set(
+        BundledEmulators.names.keys.filter { architecture in
+            guard !isNative(architecture), let header = headers[architecture],
+                let file = try? FileDescriptor.sealedExecutable(named: "probe", header)
+            else { return false }
+            return (try? ChildProcess(["probe"], executable: file))?.wait() != nil
+        })
 
     /// The architectures whose programs a handler runs in containers; `handler` is the text of its file in binfmt_misc.
     ///
@@ -88,15 +103,16 @@ package enum Emulation {
 
     /// Returns a hint for a failed step if the host cannot run the platform's programs, or nil.
     static func failureHint(for platform: Pb_Platform?) -> String? {
-        guard let architecture = platform?.architecture, !runs(architecture) else { return nil }
+        guard let architecture = platform?.architecture, !isNative(architecture), !architectures.contains(architecture)
+        else { return nil }
         return "the step is for linux/\(architecture), and this machine has no emulator for it: "
             + "register QEMU in binfmt_misc, with flag F\n"
     }
 
-    private static func runs(_ architecture: String) -> Bool {
+    /// Whether the architecture's programs run without an emulator.
+    static func isNative(_ architecture: String) -> Bool {
         let host = Platform.host.architecture
-        let isNative = architecture.isEmpty || architecture == host
-        let isCompatible = compatible[host] == architecture && NativePlatforms.runs32BitPrograms
-        return isNative || isCompatible || architectures.contains(architecture)
+        return architecture.isEmpty || architecture == host
+            || (compatible[host] == architecture && NativePlatforms.runs32BitPrograms)
     }
 }
