@@ -64,6 +64,10 @@ extension EndToEnd {
                 #expect(try await workspace.check(buildctl + ["debug", "logs", reference]).contains("RUN --mount"))
 
                 try await workspace.check(buildctl + ["debug", "ctl", "--pin", reference])
+                let histories = ["debug", "histories", "--format", "{{.Record.Ref}} {{.Record.Pinned}}"]
+                #expect(try await workspace.check(buildctl + histories) == reference + " true\n")
+                let workers = ["debug", "workers", "--format", "{{range .}}{{(index .Platforms 0).OS}}{{end}}"]
+                #expect(try await workspace.check(buildctl + workers) == "linux\n")
                 #expect(try await !workspace.check(buildctl + ["prune-histories"]).contains(reference))
                 #expect(try await workspace.check(buildctl + ["debug", "histories"]).hasSuffix("\t*\n"))
                 try await workspace.check(buildctl + ["debug", "ctl", "--unpin", reference])

@@ -1,5 +1,6 @@
 internal import ArgumentParser
 internal import Client
+internal import GoFormats
 internal import Interfaces
 internal import Testing
 
@@ -60,7 +61,37 @@ internal import Testing
         #expect(throws: CommandError.self) { try plan(flags) }
     }
 
-    @Test(arguments: ["du --format {{.Size}}", "debug dump-llb", "build --debug-json-cache-metrics stdout"])
+    private func render(_ template: String) throws -> String {
+        let json =
+            #"[{"id":"a","size":3,"labels":{"x.y":"1"},"platforms":[{"os":"linux"}]},{"id":"b","size":0,"labels":{}}]"#
+        let value = try #require(JSONValue(parsing: Array(json.utf8)))
+        return try GoTemplate(template).render(value, omitted: ["platforms": .array([])])
+    }
+
+    @Test(arguments: [
+        ("{{range .}}{{.ID}}{{end}}", "ab"), ("{{len .}} workers", "2 workers"),
+        ("{{(index . 1) | json}}", #"{"id":"b","size":0,"labels":{}}"#),
+        (#"{{range .}}{{index .Labels "x.y"}}{{"\n"}}{{end}}"#, "1\n\n"), ("{{(index . 0).ID}}", "a"),
+        ("{{range $i, $w := .}}{{$i}}={{$w.ID}} {{end}}", "0=a 1=b "),
+        ("{{range .}} {{- if .Size -}} used {{- else}}free{{end}}{{end}}", "usedfree"),
+        (#"{{range .}}{{if eq .ID "b"}}{{printf "%s:%d}}" .ID .Size}}{{end}}{{end}}"#, "b:0}}"),
+        ("{{range .}}{{range .Platforms}}{{println .OS}}{{end}}{{end}}", "linux\n"),
+        ("{{with index . 0}}{{.Labels}}{{end}}", "map[x.y:1]"),
+    ])
+    func `templates give the output of Go's`(template: String, output: String) throws {
+        #expect(try render(template) == output)
+    }
+
+    @Test(arguments: [
+        "{{.ID}}", "{{range .}}{{.Absent}}{{end}}", "{{range .}}", "{{end}}", "{{}}", "{{if}}{{end}}", "{{upper .}}",
+        "{{$x}}",
+        "{{index . 2}}", #"{{printf "%5d" 1}}"#, "{{. | }}", "{{len .) .}}", "{{(len .}}",
+    ])
+    func `a template that cannot be applied is an error`(template: String) {
+        #expect(throws: CommandError.self) { try render(template) }
+    }
+
+    @Test(arguments: ["prune --format {{.Size", "debug dump-llb", "build --debug-json-cache-metrics stdout"])
     func `what is not supported is an error`(line: String) {
         #expect(throws: (any Error).self) { try parse(line) }
     }

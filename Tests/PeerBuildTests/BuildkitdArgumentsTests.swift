@@ -5,6 +5,7 @@ internal import Foundation
 internal import GarbageCollection
 internal import Interfaces
 internal import Testing
+internal import Worker
 
 @testable internal import PeerBuild
 
@@ -46,6 +47,18 @@ internal import Testing
     ])
     func `an unsupported buildkitd flag is rejected`(line: String) {
         #expect(throws: ConfigurationError.self) { try Self.configuration(line) }
+    }
+
+    @Test(arguments: [
+        ("", StepNetworkMode.host), ("--addr tcp://127.0.0.1:1234", .host), ("--oci-worker-net bridge", .bridge),
+        ("--addr unix:///a --addr tcp://0.0.0.0:1234 --insecure", .automatic), ("--cluster-key-file /key", .automatic),
+    ])
+    func `steps share the network of a buildkitd that only its own machine can use`(
+        line: String, mode: StepNetworkMode
+    )
+        throws
+    {
+        #expect(try Self.configuration(line).configuration.worker.networkMode == mode)
     }
 
     @Test func `inherited sockets are served once, and checked like other addresses`() throws {

@@ -16,7 +16,7 @@ struct BuildctlDiskUsage: AsyncParsableCommand {
         let records = try await global.connection().call("du") {
             try await $0.control.diskUsage(.with { $0.filter = listing.filter }, options: $1).record
         }
-        guard !listing.format.isJSON else { return Terminal.printResult(records.map(\.buildctlJSON).json.text) }
+        guard !listing.format.isSet else { return try listing.format.print(records.map(\.buildctlJSON).json) }
         if !listing.verbose { Terminal.printResult(UsageRecord.header) }
         for record in records { Terminal.printResult(listing.verbose ? record.details : record.row) }
         guard listing.filter.isEmpty else { return }
@@ -60,17 +60,17 @@ struct BuildctlPrune: AsyncParsableCommand {
             try await connection.control.prune(request, options: options) { response in
                 var removed: [UsageRecord] = []
                 for try await record in response.messages {
-                    show(record, isFirst: removed.isEmpty)
+                    try show(record, isFirst: removed.isEmpty)
                     removed.append(record)
                 }
                 return removed
             }
         }
-        if !listing.format.isJSON { Terminal.printResult("Total:\t" + UsageRecord.size(of: removed)) }
+        if !listing.format.isSet { Terminal.printResult("Total:\t" + UsageRecord.size(of: removed)) }
     }
 
-    private func show(_ record: UsageRecord, isFirst: Bool) {
-        guard !listing.format.isJSON else { return Terminal.printResult(record.buildctlJSON.text) }
+    private func show(_ record: UsageRecord, isFirst: Bool) throws {
+        guard !listing.format.isSet else { return try listing.format.print(record.buildctlJSON) }
         if isFirst, !listing.verbose { Terminal.printResult(UsageRecord.header) }
         Terminal.printResult(listing.verbose ? record.details : record.row)
     }

@@ -83,7 +83,9 @@ struct BuildctlFlags: ParsableArguments {
     /// Returns the addresses from the flag or the environment, or else the sockets of `buildkitd` and `peerbuild node`.
     func addresses() throws -> [APIAddress] {
         let choice = try node.local.choice(environment: ProcessInfo.processInfo.environment)
-        return try (choice.isExplicit ? [] : APIAddress.list(BuildkitdArguments.socket)) + choice.addresses
+        guard !choice.isExplicit else { return choice.addresses }
+        let (own, system) = (BuildkitdArguments.socket, BuildkitdArguments.systemSocket)
+        return try (own == system ? [own] : [own, system]).flatMap { try APIAddress.list($0) } + choice.addresses
     }
 
     /// Returns flags that name the node, so that no embedded node is started, and with `--wait` waits for it.
@@ -151,16 +153,28 @@ struct BuildctlFlags: ParsableArguments {
     }
 }
 
-/// buildctl's `--format`, of whose Go templates only the one for JSON is supported.
+/// buildctl's `--format`.
 struct BuildctlFormat: ParsableArguments {
-    @Option(help: "Print JSON: json or '{{json .}}'") var format: String?
+    /// The fields that are missing from the JSON when they are empty.
+    private static let omitted: [String: JSONValue] = [
+        "variant": .string(""), "dockerfileversion": .string(""), "frontend": .string(""), "type": .integer(0),
+        "pinned": .boolean(false), "error": .null, "completedat": .null, "generation": .integer(0),
+        "nanos": .integer(0),
+        "numcachedsteps": .integer(0), "numtotalsteps": .integer(0), "numcompletedsteps": .integer(0),
+    ]
 
-    var isJSON: Bool { format?.isEmpty == false }
+    @Option(help: "Format the output with a Go template, such as '{{json .}}', or as json") var format = ""
 
-    func validate() throws {
-        guard let format, !["", "json", "{{json.}}"].contains(format.filter { $0 != " " }) else { return }
-        throw ValidationError("--format \(format): other templates than '{{json .}}' are not supported; use it with jq")
+    var isSet: Bool { !format.isEmpty }
+
+    private var template: GoTemplate {
+        get throws { try GoTemplate(format == "json" ? "{{json .}}" : format) }
     }
+
+    /// Rejects a template before `prune` has removed anything.
+    func validate() throws { _ = try template }
+
+    func print(_ value: JSONValue) throws { Terminal.printResult(try template.render(value, omitted: Self.omitted)) }
 
     /// Formats a time as Go's `encoding/json` does.
     static func text(_ time: Google_Protobuf_Timestamp) -> String {

@@ -22,7 +22,7 @@ struct BuildctlDebug: ParsableCommand {
             let workers = try await global.connection().call("debug workers") {
                 try await $0.control.listWorkers(.with { $0.filter = listing.filter }, options: $1).record
             }
-            guard !listing.format.isJSON else { return Terminal.printResult(workers.map(\.buildctlJSON).json.text) }
+            guard !listing.format.isSet else { return try listing.format.print(workers.map(\.buildctlJSON).json) }
             let lines = listing.verbose ? workers.map(\.details) : ["ID\tPLATFORMS"] + workers.map(\.row)
             Terminal.printResult(lines.joined(separator: "\n"))
         }
@@ -38,9 +38,8 @@ struct BuildctlDebug: ParsableCommand {
             let version = try await global.connection().call("debug info") {
                 try await $0.control.info(.init(), options: $1).buildkitVersion
             }
-            Terminal.printResult(
-                format.isJSON
-                    ? JSONValue(["buildkitVersion": version.buildctlJSON]).text : BuildctlFormat.fields(version.fields))
+            guard !format.isSet else { return try format.print(JSONValue(["buildkitVersion": version.buildctlJSON])) }
+            Terminal.printResult(BuildctlFormat.fields(version.fields))
         }
     }
 
@@ -48,9 +47,11 @@ struct BuildctlDebug: ParsableCommand {
         static let configuration = CommandConfiguration(abstract: "List the records of builds")
 
         @OptionGroup var global: BuildctlFlags
+        @OptionGroup var format: BuildctlFormat
 
         func run() async throws {
             let records = try await global.connection().withNode { try await HistoryCommand.records(at: $0, limit: 0) }
+            guard !format.isSet else { return try records.forEach { try format.print($0.buildctlJSON) } }
             Terminal.printResult(HistoryCommand.Record.header + "\tPINNED")
             for record in records { Terminal.printResult(record.row + (record.pinned ? "\t*" : "")) }
         }
@@ -98,14 +99,15 @@ struct BuildctlPruneHistories: AsyncParsableCommand {
         commandName: "prune-histories", abstract: "Delete the records of all finished builds that are not pinned")
 
     @OptionGroup var global: BuildctlFlags
+    @OptionGroup var format: BuildctlFormat
 
     func run() async throws {
         try await global.connection().withNode { connection in
             let records = try await HistoryCommand.records(at: connection, limit: 0)
-            Terminal.printResult(HistoryCommand.Record.header)
+            if !format.isSet { Terminal.printResult(HistoryCommand.Record.header) }
             for record in records where !record.pinned && record.hasCompletedAt {
                 try await BuildctlDebug.Ctl.apply(.delete, to: record.ref, at: connection)
-                Terminal.printResult(record.row)
+                if format.isSet { try format.print(record.buildctlJSON) } else { Terminal.printResult(record.row) }
             }
         }
     }
@@ -117,6 +119,22 @@ extension HistoryCommand.Record {
     fileprivate var row: String {
         let (type, end) = hasCompletedAt ? ("COMPLETE", completedAt.text) : ("STARTED", "")
         return [type, ref, createdAt.text, end, "\(generation)"].joined(separator: "\t")
+    }
+
+    /// The history event, without the descriptors of its logs, traces and results.
+    fileprivate var buildctlJSON: JSONValue {
+        func json(_ time: Google_Protobuf_Timestamp) -> JSONValue {
+            JSONValue(omittingEmpty: ["seconds": time.seconds, "nanos": time.nanos])
+        }
+        let failure = JSONValue(omittingEmpty: ["code": error.code, "message": error.message])
+        let record = JSONValue(omittingEmpty: [
+            "Ref": ref, "Frontend": frontend, "FrontendAttrs": JSONValue(sorting: frontendAttrs),
+            "error": hasError ? failure : nil, "CreatedAt": json(createdAt),
+            "CompletedAt": hasCompletedAt ? json(completedAt) : nil,
+            "ExporterResponse": JSONValue(sorting: exporterResponse), "Generation": generation, "pinned": pinned,
+            "numCachedSteps": numCachedSteps, "numTotalSteps": numTotalSteps, "numCompletedSteps": numCompletedSteps,
+        ])
+        return JSONValue(omittingEmpty: ["type": hasCompletedAt ? 1 : 0, "record": record])
     }
 }
 

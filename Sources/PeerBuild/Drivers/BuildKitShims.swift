@@ -1,5 +1,6 @@
 internal import ArgumentParser
 internal import ControlAPI
+internal import Foundation
 internal import Interfaces
 
 /// The behaviour of the executable when it is started through a link named `buildkitd` or `buildctl`.
@@ -10,6 +11,7 @@ enum BuildKitShims {
     ///
     /// Returns false if it is neither of the two.
     static func run(_ arguments: [String]) async throws -> Bool {
+        forgetDefaultHost()
         guard let name = arguments.first?.split(separator: "/").last, name == "buildkitd" || name == "buildctl"
         else { return false }
         let rest = Array(arguments.dropFirst())
@@ -20,12 +22,24 @@ enum BuildKitShims {
         } else if name == "buildkitd", let proxy = proxyArguments(rest) {
             try await ConnectCommand.parseOrExit(proxy).run()
         } else if name == "buildkitd" {
+            // For `pgrep` and `pkill`: a rootless node has restarted under the executable's real name.
+            try? Data("buildkitd".utf8).write(to: URL(fileURLWithPath: "/proc/self/comm"))
             let flags = try BuildkitdArguments(rest)
             try await NodeCommand.parseOrExit(flags.passed).run(as: flags)
         } else {
             await BuildctlCommand.runOrExit(rest)
         }
         return true
+    }
+
+    /// Unsets the `BUILDKIT_HOST` that the rootless image has for scripts.
+    ///
+    /// The user has not chosen that address, so it must not keep a command from a node's socket or an embedded node.
+    private static func forgetDefaultHost() {
+        guard ProcessInfo.processInfo.environment["BUILDKIT_HOST"] == "unix:///run/user/1000/buildkit/buildkitd.sock",
+            FileManager.default.fileExists(atPath: "/usr/bin/peerbuild-entrypoint")
+        else { return }
+        unsetenv("BUILDKIT_HOST")
     }
 
     /// Returns the arguments of `peerbuild connect` for those of buildkitd; nil unless they have `--connect`.

@@ -1,6 +1,9 @@
 internal import ClusterModel
 internal import Daemon
+internal import Foundation
 internal import GarbageCollection
+internal import Interfaces
+internal import Rootless
 internal import Worker
 
 /// Translates buildkitd's command line to node settings.
@@ -8,8 +11,15 @@ internal import Worker
 /// Flags that a node also has, or that only a node has, are passed through.
 struct BuildkitdArguments {
     /// A directory in the volume of buildx's drivers, which a real buildkitd may have used before.
-    static let root = "/var/lib/buildkit/peerbuild"
-    static let socket = "unix:///run/buildkit/buildkitd.sock"
+    static let root =
+        (UserDirectories.current.map { String($0.root.dropLast("peerbuild".count)) } ?? "/var/lib/")
+        + "buildkit/peerbuild"
+    static let systemSocket = "unix:///run/buildkit/buildkitd.sock"
+    /// Like buildkitd, a rootless node listens below `XDG_RUNTIME_DIR`.
+    static let socket =
+        ProcessInfo.processInfo.environment["XDG_RUNTIME_DIR"].flatMap {
+            UserDirectories.apply && $0.hasPrefix("/") ? "unix://\($0)/buildkit/buildkitd.sock" : nil
+        } ?? systemSocket
 
     /// Flags for features that a node does not have: first the switches, then those with a value.
     private static let ignoredSwitches: Set<String> = [
@@ -47,14 +57,39 @@ struct BuildkitdArguments {
         guard problems.isEmpty else { throw ConfigurationError(problems: problems, isUsage: true) }
     }
 
-    /// Returns the defaults of a node that runs as `buildkitd`.
-    static func defaults(hasKey: Bool) -> SettingValues {
+    /// Returns the defaults of a node that runs as `buildkitd` with these settings.
+    static func defaults(for given: SettingValues) -> SettingValues {
         var values = SettingValues()
         values.set(\.root, [root], origin: nil)
-        values.set(\.api.addresses, [socket, LoadedConfiguration.defaultSocket], origin: nil)
+        values.set(\.api.addresses, [socket] + [LoadedConfiguration.defaultSocket].filter(canCreate), origin: nil)
+        guard given[\.cluster.keyFile] == nil else { return values }
         // Several standalone builders may share the host's network, so they must not use a fixed port.
-        if !hasKey { values.set(\.cluster.bind, ["127.0.0.1:0"], origin: nil) }
+        values.set(\.cluster.bind, ["127.0.0.1:0"], origin: nil)
+        // As with buildkitd, steps reach the services of their job on localhost. A builder for others keeps them isolated.
+        let isShared = given[\.api.addresses]?.texts.contains { !isLocal($0) } ?? false
+        if !isShared, given.scopes.isEmpty { values.set(\.worker.networkMode, ["host"], origin: nil) }
         return values
+    }
+
+    /// A read-only container may have a volume for buildkitd's socket only.
+    private static func canCreate(_ socket: String) -> Bool {
+        let path = String(socket.trimmingPrefix("unix://"))
+        let parents = sequence(first: path) {
+            $0 == "/" ? nil : URL(fileURLWithPath: $0).deletingLastPathComponent().path
+        }
+        return parents.dropFirst().first { access($0, F_OK) == 0 }.map { access($0, W_OK) == 0 } ?? false
+    }
+
+    private static func isLocal(_ address: String) -> Bool {
+        ["unix://", "tcp://127.", "tcp://localhost:", "tcp://[::1]:"].contains(where: address.hasPrefix)
+    }
+
+    /// Creates the directories of the sockets with their parents, as buildkitd does; the server reports a failure.
+    static func createDirectories(for addresses: [APIAddress]) {
+        for case .unix(let path) in addresses {
+            try? FileManager.default.createDirectory(
+                at: URL(fileURLWithPath: path).deletingLastPathComponent(), withIntermediateDirectories: true)
+        }
     }
 
     /// Returns false if buildkitd has no such switch.

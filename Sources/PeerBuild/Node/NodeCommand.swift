@@ -46,6 +46,7 @@ struct NodeCommand: AsyncParsableCommand {
         let loaded = try load(
             environment: environment, defaultFiles: files, inherited: inherited.addresses.map(\.description),
             as: buildkitd)
+        if buildkitd != nil { BuildkitdArguments.createDirectories(for: loaded.configuration.api.addresses) }
         try await Self.serve(loaded, from: sources, inherited: inherited)
     }
 
@@ -65,7 +66,7 @@ struct NodeCommand: AsyncParsableCommand {
             values[\.api.addresses]?.texts.removeAll { $0 == SettingValues.inheritedAddress }
         }
         if buildkitd != nil {
-            values = values.overriding(BuildkitdArguments.defaults(hasKey: values[\.cluster.keyFile] != nil))
+            values = values.overriding(BuildkitdArguments.defaults(for: values))
         }
         return try LoadedConfiguration(values, files: files)
     }
