@@ -77,6 +77,10 @@ test_docker() {
     scenario "Docker: --load sends only the layers that the engine lacks" load_missing_layers v2
     scenario "Docker: IMAGE build DIR uses the mounted configuration, and keeps its cache on a volume" one_shot v2
     scenario "Docker: buildctl-daemonless.sh builds, and exits with the build's status" daemonless v2
+    scenario "Docker: buildkitd runs in a read-only container with BuildKit's volumes" read_only_job v2
+    scenario "Docker: a job finds what BuildKit's image has" buildkit_job v2 VERSION --privileged
+    scenario "Docker: a job finds what BuildKit's rootless image has" buildkit_job v2 VERSION-rootless \
+        --security-opt seccomp=unconfined --security-opt apparmor=unconfined -e BUILDKITD_FLAGS=--oci-worker-no-process-sandbox
 }
 
 compose_cluster() {

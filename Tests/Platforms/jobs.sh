@@ -62,6 +62,20 @@ daemonless_failures() { # HOST
     [ "$(on "$1" docker wait cancelled)" = 143 ]
 }
 
+# Runs Tests/Platforms/job, as a privileged job or as one in an ordinary pod.
+buildkit_job() { # HOST TAG DOCKER_FLAG...
+    on "$1" docker run --rm -v "$repository/Tests/Platforms/job:/job:ro" --entrypoint /job "${@:3}" \
+        "registry.example/peerbuild:$2"
+}
+
+read_only_job() { # HOST
+    check_out "$1"
+    on "$1" docker run --rm --privileged --read-only --tmpfs /tmp --tmpfs /run/buildkit -v "$home:/src" --entrypoint sh \
+        registry.example/peerbuild:VERSION -ec '
+        buildkitd &
+        buildctl --wait --timeout 60 build --frontend dockerfile.v0 --local context=/src --local dockerfile=/src'
+}
+
 rootless_one_shot() {
     start_docker jobs 14 2
     chmod 755 "$work/hosts/jobs/home"

@@ -77,7 +77,7 @@ END
 
 publish_images() {
     local rootless= inputs
-    if selected 'compose|jobs|kubernetes-(rootless|driver|job)'; then rootless=rootless; fi
+    if selected 'docker|compose|jobs|kubernetes-(rootless|driver|job)'; then rootless=rootless; fi
     inputs=$(find "$peerbuild" packaging scripts/package scripts/lib/release.sh -type f,l | sort | xargs -d '\n' cat | sha256sum)
     if ! grep -qsF "$inputs image $rootless" "$cache/package/inputs"; then
         rm -f "$cache/package/inputs"
