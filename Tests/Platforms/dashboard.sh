@@ -87,8 +87,8 @@ sign_in_through_ingress() {
         "$repository/Tools/Browser" >"$home/client-secret"
     follow client secure/sign-in "On Kubernetes"
     await 120 "five members" has_pods 5
-    own=$(team_build client shop docs | grep -om 1 'https://builds.example/#b/.*' || true)
-    foreign=$(team_build bank bank base | grep -om 1 'https://builds.example/#b/.*' || true)
+    own=$(team_build client shop docs | sed -n 's/^#[0-9]* \[live\] //p' | sort -u || true)
+    foreign=$(team_build bank bank base | sed -n 's/^#[0-9]* \[live\] //p' | sort -u || true)
 
     start_client laptop 5
     on laptop sh -c 'echo "$0 builds.example" >>/etc/hosts' "$(host_address kube)"

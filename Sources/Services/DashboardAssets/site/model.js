@@ -50,6 +50,12 @@ function rebuild() {
   for (const ref of hues.keys()) if (!model.builds.has(ref)) hues.delete(ref);
   for (const ref of model.builds.keys()) if (!hues.has(ref)) hues.set(ref, Math.round(255 + 137.5 * huesGiven++) % 360);
   markFollowers();
+  // A build that is cancelled ends before its steps report, and their times would grow forever.
+  for (const build of all.filter(build => build.end)) {
+    for (const step of build.steps.values()) {
+      if (['queued', 'running', 'following'].includes(step.state)) Object.assign(step, {state: 'cancelled', end: build.end});
+    }
+  }
   model.onChange();
 }
 
