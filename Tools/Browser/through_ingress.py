@@ -20,6 +20,8 @@ with Browser(urllib.parse.urlsplit(link).hostname) as page:
     names = [f"shop ({target})" for target in ("load-test", "api", "docs", "release")]
     page.until(lambda: page.texts("#builds .chip") == names, "the builds of its scope")
     page.see("#builds a", "by alice in shop/main")
+    page.see("a.row small", "no similar earlier build")
+    page.until(lambda: not any("looking for" in text for text in page.texts("a.row small")), "the causes of the misses")
     page.screenshot(f"{directory}/cluster.png")
 
     page.enter("#search", "bank")

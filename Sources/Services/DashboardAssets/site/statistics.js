@@ -7,6 +7,7 @@ import {buildLink, buildState, count, duration, h, moment, parts, sum, tile, tit
 const barCount = 24, stepsMax = 5, causesMax = 3;
 
 const quantile = (values, share) => values.sort((a, b) => a - b)[Math.ceil(values.length * share) - 1];
+const median = values => (quantile(values, 0.5) - quantile(values.map(value => -value), 0.5)) / 2;
 const percent = share => `${Math.round(100 * share)} %`;
 // Version 0.2.0 has recorded no measurements.
 const measured = builds => builds.map(build => build.measured).filter(Boolean);
@@ -15,7 +16,7 @@ const hits = builds => sum(measured(builds), build => build.hits);
 // Each has a label, a value that is NaN or undefined without data, and a format.
 const measures = [
   ['of the steps were cache hits', builds => hits(builds) / (hits(builds) + sum(measured(builds), build => build.misses)), percent],
-  ['median build time', builds => quantile(builds.filter(build => !build.error).map(build => build.end - build.start), 0.5), duration],
+  ['median build time', builds => median(builds.filter(build => !build.error).map(build => build.end - build.start)), duration],
   ['longest wait for a slot, in 9 of 10 builds', builds => quantile(measured(builds).map(build => build.queued), 0.9), duration],
   ['of the builds failed', builds => builds.filter(build => buildState(build)[1] === 'failed').length / builds.length, percent],
 ];
