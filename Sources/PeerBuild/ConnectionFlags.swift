@@ -57,7 +57,20 @@ struct ConnectionFlags: ParsableArguments {
         }
     }
 
-    /// These flags for a command that is about this machine, and so uses only a context that `--context` names.
+    /// Whether the address variables apply although `contextName` is set.
+    private var keepsVariables = false
+
+    /// These flags for a command that uses only a context that `--context` names.
+    var withoutCurrentContext: ConnectionFlags {
+        guard contextName == nil else { return self }
+        var flags = local
+        flags.keepsVariables = true
+        return flags
+    }
+
+    /// These flags for a command that is about this machine, which only `--addr` and `--context` direct elsewhere.
+    ///
+    /// After `eval "$(peerbuild connect)"`, the variables lead to some node of a cluster.
     var local: ConnectionFlags {
         var flags = self
         flags.contextName = contextName ?? ClientContext.defaultName
@@ -69,10 +82,10 @@ struct ConnectionFlags: ParsableArguments {
         let variables = environment.filter { !$0.value.isEmpty }
         let store = ContextStore(environment: environment)
         let named = try (contextName ?? variables[Self.contextVariable]).map { try store.read($0) }
-        let isNamed = (named ?? nil) != nil
+        let overrides = contextName != nil && !keepsVariables
         let given = [
-            address, contextName != nil && isNamed ? nil : variables["PEERBUILD_HOST"],
-            isNamed ? nil : variables["BUILDKIT_HOST"],
+            address, overrides ? nil : variables["PEERBUILD_HOST"],
+            overrides || (named ?? nil) != nil ? nil : variables["BUILDKIT_HOST"],
         ].compactMap(\.self).first { !$0.isEmpty }
         var addresses = try given.map(APIAddress.list)
         var context = named ?? nil

@@ -4,7 +4,9 @@ import Testing
 @testable import Authorization
 
 @Suite struct PersonTests {
-    private func person(groups: String, rules: [(group: String, role: Role, scope: String)]) throws -> Person {
+    private func person(
+        groups: String, rules: [(group: String, role: Role, scope: String)], revoked: String = ""
+    ) throws -> Person {
         var settings = LoginSettings()
         settings.issuer = "i"
         settings.rules = rules.map { group, role, scope in
@@ -15,12 +17,24 @@ import Testing
             rule.name = group + "/{sub}"
             rule.role = role
             rule.scope = scope
-            rule.isUntrusted = false
+            rule.isUntrusted = group == "contractors"
             return rule
         }
         var claims = TokenClaims(issuer: "i", subject: "ann")
         try claims.add(userInfo: Array(#"{"sub":"ann","groups":[\#(groups)]}"#.utf8))
-        return try Person(claims, settings: settings, policies: ScopePolicies())
+        return try Person(claims, settings: settings, policies: ScopePolicies()) { $0 == revoked }
+    }
+
+    @Test func `no rule applies below one for an untrusted scope`() throws {
+        let ann = try person(
+            groups: #""shop","contractors""#, rules: [("contractors", .build, "shop"), ("shop", .build, "shop")])
+        #expect(ann.grants.map(\.scope) == ["shop/run-untrusted"])
+    }
+
+    @Test func `a revoked person who leaves a group does not return under another rule's name`() throws {
+        let rules: [(String, Role, String)] = [("shop", .build, "shop"), ("bank", .build, "bank")]
+        #expect(try person(groups: #""bank""#, rules: rules, revoked: "oidc:shop/bob").name == "oidc:bank/ann")
+        #expect(throws: LoginError.self) { try person(groups: #""bank""#, rules: rules, revoked: "oidc:shop/ann") }
     }
 
     @Test func `a person sees the scopes of all matching rules, and builds in the first, under one name`() throws {
@@ -44,7 +58,8 @@ import Testing
         var claims = try TokenClaims(
             header: Array(#"{"alg":"RS256"}"#.utf8),
             payload: Array(#"{"iss":"i","exp":1,"sub":"a","groups":["x"]}"#.utf8))
-        try claims.add(userInfo: Array(#"{"sub":"a","groups":"y","team":"z"}"#.utf8))
+        try claims.add(userInfo: Array(#"{"sub":"a","groups":"y","team":"z","azp":"job"}"#.utf8))
+        #expect(claims.values["azp"] == nil)
         #expect(claims.arrays["groups"] == ["x"] && claims.values["groups"] == nil && claims.values["team"] == "z")
     }
 

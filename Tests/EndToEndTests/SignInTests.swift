@@ -20,6 +20,7 @@ extension EndToEnd {
                     issuer = "\(issuer)"
                     ca = "\(path)/ca/ca.pem"
                     owner = { groups = "\(group)" }
+                    name = "{preferred_username}"
                     role = "\(role)"
                     scope = "\(scope)"
                     untrusted = false

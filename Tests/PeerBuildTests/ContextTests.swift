@@ -49,6 +49,10 @@ import Testing
 
     @Test func `a command about this machine ignores the current context`() throws {
         #expect(try choice("", ["PEERBUILD_CONTEXT": "b"], isLocal: true) == "local")
+        for variable in ["PEERBUILD_HOST", "BUILDKIT_HOST"] {
+            #expect(try choice("", [variable: "tcp://c:1"], isLocal: true) == "local")
+            #expect(try choice("--context default", [variable: "tcp://c:1"]) == "local")
+        }
         #expect(try choice("--context b", isLocal: true) == "tcp://b:1 /b-ca /b")
     }
 
@@ -57,6 +61,18 @@ import Testing
         try await job.save(ClientContext(host: "a", addresses: ["tcp://job:1"]))
         #expect(try choice("", ["CI_JOB_ID": "1"]) == "tcp://job:1")
         for variables in [["CI_JOB_ID": "2"], [:]] { #expect(try choice("", variables) == "tcp://a:1 /a-ca /a") }
+    }
+
+    @Test func `a person's login moves with its directory, and no CI job uses it`() async throws {
+        var context = ClientContext(host: "p", addresses: ["tcp://p:1"])
+        context.login = .init(url: "https://p")
+        try await ContextStore(environment: ["PEERBUILD_CONTEXT_DIR": directory + "/old"])
+            .save(context, files: [("cert.pem", "")])
+        try FileManager.default.moveItem(atPath: directory + "/old", toPath: directory + "/new")
+        let moved = ["PEERBUILD_CONTEXT_DIR": directory + "/new"]
+        #expect(try ContextStore(environment: moved).read("p")?.certificate == directory + "/new/p/cert.pem")
+        #expect(ContextStore(environment: moved).current == "p")
+        #expect(ContextStore(environment: moved.merging(["CI_JOB_ID": "1"]) { $1 }).current == "default")
     }
 
     @Test func `a login takes a host, a URL or the link of a build`() {

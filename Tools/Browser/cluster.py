@@ -6,6 +6,7 @@ client port 1234.
 
 import json
 import os
+import pathlib
 import ssl
 import subprocess
 import sys
@@ -57,10 +58,11 @@ def statuses(token):
 
 
 def make_renewal_due():
+    """Returns the path of the certificate."""
     path = f"{os.environ['PEERBUILD_CONTEXT_DIR']}/127.0.0.1/context.json"
     with open(path) as file:
         context = json.load(file)
     context["login"]["renewAt"] = 0
     with open(path, "w") as file:
         json.dump(context, file)
-    return context
+    return pathlib.Path(path).with_name(context["certificate"])

@@ -70,7 +70,7 @@ def provider(directory, issuer, certificates, redirect):
         "oidcServicePrivateKeySig": key, "oidcServiceKeyIdSig": "1",
         "oidcServicePublicKeySig": subprocess.check_output(["openssl", "pkey", "-pubout"], input=key, text=True),
         "oidcRPMetaDataOptions": {"peerbuild": {f"oidcRPMetaDataOptions{name}": value for name, value in options.items()}},
-        "oidcRPMetaDataExportedVars": {"peerbuild": {"groups": "groups;string;always"}},
+        "oidcRPMetaDataExportedVars": {"peerbuild": {"groups": "groups;string;always", "preferred_username": "uid"}},
     }))
     (root / "portal.ini").write_text(
         f"[all]\nlogLevel = notice\n[configuration]\ntype = File\ndirName = {root}/conf\n"

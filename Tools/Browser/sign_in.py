@@ -54,7 +54,7 @@ with tls_proxy("ingress", "127.0.0.1:8443", "ca/node", [f"127.0.0.1:{port} ssl v
         for command, expected in [(["build", "app"], "Built in"), (["status"], "alive"), (["why"], "build "), (["explain"], "COPY"),
                                   (["history", "ls"], "shop/main/dwho"), (["whoami"], "oidc:dwho"), (["context"], "127.0.0.1 *")]:
             assert expected in peerbuild(*command), command
-        certificate = pathlib.Path(make_renewal_due()["certificate"])
+        certificate = make_renewal_due()
         first = certificate.read_text()
         assert "not renewed" not in peerbuild("whoami") and certificate.read_text() != first
         peerbuild("connect")

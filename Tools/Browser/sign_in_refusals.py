@@ -14,7 +14,7 @@ import threading
 import time
 import urllib.parse
 
-from cluster import ISSUER, PAGE, get, peerbuild, statuses, workspace
+from cluster import ISSUER, PAGE, get, peerbuild, program, statuses, workspace
 
 
 def openssl(*arguments, data=b""):
@@ -25,10 +25,14 @@ def encode(data):
     return base64.urlsafe_b64encode(data).decode().rstrip("=")
 
 
+def public_key(name):
+    return base64.b64encode(openssl("pkey", "-in", f"{name}.key", "-pubout", "-outform", "DER")).decode()
+
+
 for name in ("issuer", "stranger"):
     openssl("genrsa", "-out", f"{name}.key", "2048")
 MODULUS = encode(bytes.fromhex(openssl("rsa", "-in", "issuer.key", "-noout", "-modulus").decode().split("=")[1]))
-PUBLIC_KEY = {"Public-Key": base64.b64encode(openssl("pkey", "-in", "stranger.key", "-pubout", "-outform", "DER")).decode()}
+PUBLIC_KEY = {"Public-Key": public_key("stranger")}
 responses, forms = {}, []
 
 
@@ -37,7 +41,7 @@ def answer_with(claims, user_info=None, key="issuer"):
     text = ".".join(encode(json.dumps(part).encode()) for part in ({"alg": "RS256", "kid": "1"}, claims))
     signature = encode(openssl("dgst", "-sha256", "-sign", f"{key}.key", data=text.encode()))
     responses["/token"] = {"id_token": f"{text}.{signature}", "access_token": "access", "refresh_token": "refresh"}
-    responses["/user"] = {"sub": claims["sub"], "groups": ["shop"], **(user_info or {})}
+    responses["/user"] = {"sub": claims["sub"], "preferred_username": claims["sub"], "groups": ["shop"], **(user_info or {})}
 
 
 class Provider(http.server.BaseHTTPRequestHandler):
@@ -97,6 +101,11 @@ def attempt(purpose="dashboard", headers=None, claims=None, **options):
     return {"Attempt": started["attempt"], "State": query["state"], "Code": "code", **(headers or {})}
 
 
+discovery = responses.pop("/.well-known/openid-configuration")
+diagnosis = subprocess.run([program, "doctor", "--addr", f"unix://{workspace}/a.sock"], capture_output=True, text=True)
+assert "people cannot sign in" in diagnosis.stdout, diagnosis
+responses["/.well-known/openid-configuration"] = discovery
+
 finished = attempt()
 token = accepted("finish", finished)["token"]
 assert statuses(token) == [200, 200]
@@ -122,14 +131,26 @@ for site in [{"Sec-Fetch-Site": "cross-site"}, {"Sec-Fetch-Site": "same-site"}, 
 refused("the scope bank", "finish", attempt("certificate", {"Scope": "bank", **PUBLIC_KEY}))
 assert "login" not in accepted("finish", {**attempt(), **PUBLIC_KEY})
 assert get("https://127.0.0.1:7981/v2/", {"Authorization": f"Bearer {token}"})[0] == 401
+answer_with({"groups": ["shop"], "preferred_username": "dwho"})
+status, body = get("https://127.0.0.1:7981/api/v1/login", {"Authorization": f"Bearer {responses['/token']['id_token']}", **PUBLIC_KEY})
+assert status == 403 and "sign-in of people" in body, (status, body)
+
+
+def code(device):
+    text = "\n".join(device.get(name, "") for name in ("Device-Secret", "Public-Key", "Scope"))
+    return "".join("0123456789ABCDEFGHJKMNPQRSTVWXYZ"[byte % 32] for byte in hashlib.sha256(text.encode()).digest()[:16])
+
 
 # A device gets one certificate for its code, and later ones while the provider and the rules allow.
-letters = "".join("0123456789ABCDEFGHJKMNPQRSTVWXYZ"[byte % 32] for byte in hashlib.sha256(b"secret").digest()[:16])
 device = {"Device-Secret": "secret", **PUBLIC_KEY}
+letters = code(device)
 assert step("collect", device)[0] == 202
 accepted("finish", attempt("device", {"Device-Code": letters}))
 refused("used before", "finish", attempt("device", {"Device-Code": letters}, claims={"sub": "rtyler"}))
 assert step("collect", {**device, "Device-Secret": letters})[0] == 202
+assert step("collect", {**device, "Public-Key": public_key("issuer")})[0] == 202
+assert step("collect", {**device, "Scope": "shop"})[0] == 202
+accepted("finish", attempt("device", {"Device-Code": code({**device, "Scope": "bank"})}))
 refused("the scope bank", "collect", {**device, "Scope": "bank"})
 renewal = {"Renewal": accepted("collect", device)["renewal"]}
 refused("used before", "collect", device)
@@ -149,3 +170,11 @@ peerbuild("cert", "revoke", "oidc:dwho", "--addr", f"unix://{workspace}/a.sock")
 assert statuses(token) == [403, 403]
 refused("is revoked", "finish", attempt())
 refused("is revoked", "renew", renewal)
+
+# A stranger who exhausts the limit of an address stops neither a sign-out nor a renewal there.
+token = accepted("finish", attempt("device", {"Device-Code": code({**device, "Device-Secret": "second"})}, {"sub": "rtyler"}))["token"]
+renewal = {"Renewal": accepted("collect", {**device, "Device-Secret": "second"})["renewal"]}
+assert any(step("start", {})[0] == 429 for _ in range(1300))
+accepted("renew", renewal)
+accepted("sign-out", {"Authorization": f"Bearer {token}"})
+assert statuses(token) == [403, 403]

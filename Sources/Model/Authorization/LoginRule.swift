@@ -132,6 +132,12 @@ package struct LoginRule: Sendable, Hashable {
         return ClientIdentity(name: full, role: child.isEmpty ? role : min(role, .build), scope: scope)
     }
 
+    /// Returns the name that a rule of the provider `oidc` gives to the claims, whether or not they match it.
+    func ownerName(for token: [String: String]) -> String? {
+        guard let job = provider?.job(token) else { return nil }
+        return identityName { job.claims[$0].map(Self.namePart) }.map { job.name + $0 }
+    }
+
     private func meets(
         _ condition: (key: String, value: String), _ job: TokenProvider.Job, _ arrays: [String: [String]]
     ) -> Bool {

@@ -19,12 +19,22 @@ package struct Person: Sendable, Hashable, Codable {
     /// In the order of the rules; never empty.
     package let grants: [Grant]
 
-    /// Applies the rules of `login.issuer` to verified claims.
-    package init(_ claims: TokenClaims, settings: LoginSettings, policies: ScopePolicies) throws(LoginError) {
+    /// Applies the rules of `login.issuer` to verified claims; `isRevoked` gets names.
+    package init(
+        _ claims: TokenClaims, settings: LoginSettings, policies: ScopePolicies, isRevoked: (String) -> Bool
+    ) throws(LoginError) {
         var identities: [ClientIdentity] = []
         for rule in settings.signInRules {
-            let identity = try rule.identity(for: claims.values, arrays: claims.arrays, policies: policies)
-            if let identity, identity.role >= .read { identities.append(identity) }
+            guard let identity = try rule.identity(for: claims.values, arrays: claims.arrays, policies: policies)
+            else { continue }
+            if identity.role >= .read { identities.append(identity) }
+            // A rule that confines somebody, such as a contractor, must not be undone by a wider one below it.
+            if policies.isUntrusted(identity.scope) { break }
+        }
+        // Whoever is revoked and then leaves a group would otherwise return under the name of another rule.
+        let names = identities.map(\.name) + settings.signInRules.compactMap { $0.ownerName(for: claims.values) }
+        if let revoked = names.first(where: isRevoked) {
+            throw .denied(ClientIdentity(name: revoked, role: .read, scope: .root).revocation)
         }
         guard let first = identities.first else {
             throw .denied(

@@ -59,7 +59,8 @@ package struct IssuedLogin: Sendable, Codable {
 
 /// The code that `peerbuild login` shows, and that the person enters in the dashboard.
 ///
-/// It is a hash of the command's secret, so no node stores anything before a person has signed in.
+/// It is a hash of the command's request, so no node stores anything before a person has signed in. Whoever sees that
+/// request, such as a server at a mistyped address, cannot use the approval for another key.
 package enum DeviceCode {
     /// The time within which the person must enter it.
     package static let seconds = 600
@@ -68,9 +69,12 @@ package enum DeviceCode {
     /// Crockford's base 32.
     private static let alphabet = Array("0123456789ABCDEFGHJKMNPQRSTVWXYZ")
 
-    /// Returns the code for the SHA-256 hash of a secret, such as `WDJB-MJHT-K4QZ-7PXC`.
-    package static func text(ofHash hash: [UInt8]) -> String {
-        grouped(hash.prefix(length).map { alphabet[Int($0) % alphabet.count] })
+    /// Returns the code for the headers of `SignInStep.collect`, such as `WDJB-MJHT-K4QZ-7PXC`.
+    package static func text(secret: String, publicKey: String, scope: String?, sha256: ([UInt8]) -> [UInt8]) -> String
+    {
+        // No header has a line break.
+        let hash = sha256(Array([secret, publicKey, scope ?? ""].joined(separator: "\n").utf8))
+        return grouped(hash.prefix(length).map { alphabet[Int($0) % alphabet.count] })
     }
 
     /// Returns the usual form of what a person has typed; nil if it is no code.

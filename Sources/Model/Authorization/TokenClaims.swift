@@ -4,6 +4,8 @@ internal import GoFormats
 package struct TokenClaims: Sendable {
     /// The accepted signature algorithms, with the type of key that each needs.
     private static let keyTypes = ["RS256": "RSA", "ES256": "EC"]
+    /// The claims that describe a token and not a person; rules for jobs rely on them.
+    private static let protocolClaims: Set = ["iss", "aud", "azp", "client_id", "acr", "amr"]
     private static let clockSkewSeconds: Int64 = 60
     /// Each member repeats the name of its object, so long names would multiply the size of a token.
     private static let nameBytesMax = 256
@@ -15,7 +17,7 @@ package struct TokenClaims: Sendable {
     package private(set) var values: [String: String] = [:]
     /// The claims that are arrays, with their elements of those types.
     package private(set) var arrays: [String: [String]] = [:]
-    private let audiences: [String]
+    package let audiences: [String]
     private let expiry: Int64
     private let start: Int64
 
@@ -52,7 +54,7 @@ package struct TokenClaims: Sendable {
         guard subject.utf8.elementsEqual(values["sub"]?.utf8 ?? "".utf8) else {
             throw .denied("the provider's UserInfo response is about another person than the ID token")
         }
-        add(info)
+        add(.object(info.members.filter { !Self.protocolClaims.contains($0.name) }))
     }
 
     private mutating func add(_ claims: JSONValue) {

@@ -107,7 +107,8 @@ package final class Node: Sendable {
         let dashboard = DashboardService(
             node: status, builds: own.shownBuilds, dialer: cluster, shares: steps.shares, jobs: jobs)
         let doctor = Doctor(
-            settings, peers: peers, health: steps.health, steps: steps.containers, bucket: bucketService)
+            settings, peers: peers, health: steps.health, steps: steps.containers, bucket: bucketService,
+            signIns: base.signIns)
         let activities = ActivityService(executor.activities, dialer: cluster)
         let recordServer = RecordServer(records: records) { steps.slots.current }
 

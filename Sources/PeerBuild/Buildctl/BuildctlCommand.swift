@@ -82,7 +82,7 @@ struct BuildctlFlags: ParsableArguments {
 
     /// Returns the addresses from the flag or the environment, or else the sockets of `buildkitd` and `peerbuild node`.
     func addresses() throws -> [APIAddress] {
-        let choice = try node.local.choice(environment: ProcessInfo.processInfo.environment)
+        let choice = try node.withoutCurrentContext.choice(environment: ProcessInfo.processInfo.environment)
         guard !choice.isExplicit else { return choice.addresses }
         let (own, system) = (BuildkitdArguments.socket, BuildkitdArguments.systemSocket)
         return try (own == system ? [own] : [own, system]).flatMap { try APIAddress.list($0) } + choice.addresses
@@ -102,7 +102,7 @@ struct BuildctlFlags: ParsableArguments {
             }
         }
         // The default sockets may belong to unrelated nodes, so a build must not fail over between them.
-        if try !node.local.choice(environment: ProcessInfo.processInfo.environment).isExplicit {
+        if try !node.withoutCurrentContext.choice(environment: ProcessInfo.processInfo.environment).isExplicit {
             addresses = [try await NodeConnection.firstListening(addresses)]
         }
         flags.address = addresses.map(\.description).joined(separator: ",")
@@ -131,7 +131,7 @@ struct BuildctlFlags: ParsableArguments {
     }
 
     private func withTLSDirectory() throws -> ConnectionFlags {
-        var flags = node.local
+        var flags = node.withoutCurrentContext
         // Scripts pass unset variables as empty values.
         for path in [\TLSFlags.authority, \.certificate, \.key, \.serverName] where flags.tlsFlags[keyPath: path] == ""
         {

@@ -26,7 +26,7 @@ struct DoctorCommand: AsyncParsableCommand {
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
-        let findings = try await diagnose(config == nil ? node : node.local, environment)
+        let findings = try await diagnose(config == nil ? node : node.withoutCurrentContext, environment)
         let report = DoctorReport(findings: findings)
         Terminal.printResult(format == .json ? try report.jsonLine() : report.text())
         if findings.contains(where: { $0.status == .error }) { throw ExitCode(ExitStatus.failed) }
@@ -40,9 +40,9 @@ struct DoctorCommand: AsyncParsableCommand {
             return try await findings + choice.explaining { try await diagnoseCluster(choice, environment) }
         } catch let error as UnreachableError {
             // The machine on which a cluster was set up often has a node of it, which may be what fails to start.
-            if choice.context != nil, try !flags.local.choice(environment: environment).isExplicit {
+            if choice.context != nil, try !flags.withoutCurrentContext.choice(environment: environment).isExplicit {
                 return try await [Finding(.error, .node, describing: error.description)]
-                    + diagnose(flags.local, environment)
+                    + diagnose(flags.withoutCurrentContext, environment)
             }
             guard !choice.isExplicit, !error.isDenied else { throw error }
             return await findings + diagnoseMachine(environment)

@@ -75,6 +75,9 @@ struct LoginCommand: AsyncParsableCommand {
         let host = HTTPAddress(login.url)?.host ?? ""
         let named = offer?.addresses.isEmpty == false ? offer?.addresses.joined(separator: ",") : nil
         let addresses = try APIAddress.list(addr ?? named ?? "tcp://\(host):1234").map(\.description)
+        if addr ?? named == nil, HTTPAddress(login.url)?.port == nil {
+            Terminal.printError("warning: the cluster sets no login.address; if \(addresses[0]) is wrong, add --addr")
+        }
         var context = ClientContext(host: host, addresses: addresses)
         context.login = login
         // An Ingress may have another CA than the nodes.
@@ -217,7 +220,7 @@ struct TokenFlags: ParsableArguments {
     /// Returns advice to append to a failed request's error, or nothing.
     static func remedy(for error: HTTPError) -> String {
         if "\(error)".contains("certificate required") { return "; name the HTTP port, by default 7980" }
-        return error.kind == .tls ? "; if the cluster has its own CA, get its ca.pem and add --tlscacert ca.pem" : ""
+        return error.kind == .tls ? "; name the CA of that address, or of its load balancer, with --tlscacert" : ""
     }
 
     static func read(_ path: String) throws -> String {

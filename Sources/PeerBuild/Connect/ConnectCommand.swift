@@ -62,14 +62,19 @@ struct ConnectCommand: AsyncParsableCommand {
         guard let context = choice.context, hasOwnIdentity || context.addresses.contains(where: ProxyBuilder.isProxy)
         else { return choice }
         if hasOwnIdentity { flags.address = flags.address ?? context.addresses.joined(separator: ",") }
-        flags.contextName = ClientContext.defaultName
-        return try flags.choice(environment: environment)
+        flags.contextName = nil
+        return try flags.withoutCurrentContext.choice(environment: environment)
     }
 
     /// Makes later commands reach the same nodes; through the proxy, if only that has the certificate.
     private func saveContext(of builder: ProxyBuilder) async throws {
         let choice = try choice()
-        guard choice.isExplicit, choice.context == nil || connection.tlsFlags.certificate != nil else { return }
+        guard choice.isExplicit else { return }
+        if let context = choice.context, connection.tlsFlags.certificate == nil {
+            let given = choice.addresses.map(\.description)
+            if connection.contextName != nil { try await ContextStore().update(context.name) { $0.addresses = given } }
+            return Terminal.printError("The proxy uses the context \(context.name).")
+        }
         let hasData = ProcessInfo.processInfo.environment.contains { name, value in
             name.hasPrefix("PEERBUILD_TLS") && name.hasSuffix("_DATA") && !value.isEmpty
         }

@@ -44,6 +44,10 @@ struct ClientContext: Codable, Hashable, Sendable {
         character.isASCII && (character.isLetter || character.isNumber || "-_.".contains(character))
     }
 
+    fileprivate mutating func changePaths(_ change: (String) -> String) {
+        for path in [\Self.authority, \.certificate, \.key] { self[keyPath: path] = self[keyPath: path].map(change) }
+    }
+
     /// Refers to `ca.pem`, `cert.pem` and `key.pem` in a directory.
     mutating func useFiles(in directory: String) {
         let path = URL(filePath: directory).absoluteURL.path
@@ -83,8 +87,13 @@ struct ContextStore: Sendable {
 
     /// The name of the current context.
     var current: String {
-        let names = directories.lazy.compactMap { try? String(contentsOfFile: $0 + "/.current", encoding: .utf8) }
-        return names.first?.trimmingCharacters(in: .whitespacesAndNewlines) ?? ClientContext.defaultName
+        for directory in directories {
+            guard let text = try? String(contentsOfFile: directory + "/.current", encoding: .utf8) else { continue }
+            let name = text.trimmingCharacters(in: .whitespacesAndNewlines)
+            // A job uses the context that was set up for its runner, but not the login of a person on that machine.
+            if directory == directories.first || (try? read(name))?.login == nil { return name }
+        }
+        return ClientContext.defaultName
     }
 
     var names: [String] {
@@ -100,7 +109,7 @@ struct ContextStore: Sendable {
     /// Returns nil for `default`.
     func read(_ name: String) throws(CommandError) -> ClientContext? {
         guard name != ClientContext.defaultName else { return nil }
-        guard let path = directory(of: name).map({ $0 + "/context.json" }) else {
+        guard let path = directory(of: name).map({ URL(filePath: $0).absoluteURL.path + "/context.json" }) else {
             throw CommandError("there is no context \"\(name)\"; `peerbuild context ls` lists the contexts")
         }
         guard let data = FileManager.default.contents(atPath: path),
@@ -109,6 +118,7 @@ struct ContextStore: Sendable {
             throw CommandError("\(path) is damaged or cannot be read; remove it with `peerbuild context rm \(name)`")
         }
         context.name = name
+        context.changePaths { $0.hasPrefix("/") ? $0 : path.dropLast("context.json".count) + $0 }
         return context
     }
 
@@ -179,6 +189,10 @@ struct ContextStore: Sendable {
     }
 
     private static func write(_ context: ClientContext, to directory: String) throws {
+        var context = context
+        // A home directory may be moved or copied.
+        let prefix = URL(filePath: directory).absoluteURL.path + "/"
+        context.changePaths { String($0.trimmingPrefix(prefix)) }
         let encoder = JSONEncoder()
         encoder.outputFormatting = [.prettyPrinted, .sortedKeys, .withoutEscapingSlashes]
         try replace(directory + "/context.json", with: String(decoding: try encoder.encode(context), as: UTF8.self))

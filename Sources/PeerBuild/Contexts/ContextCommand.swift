@@ -1,4 +1,5 @@
 internal import ArgumentParser
+internal import Foundation
 internal import GRPCTransport
 internal import GoFormats
 
@@ -17,12 +18,13 @@ struct ContextCommand: ParsableCommand {
 
         func run() throws {
             let store = ContextStore()
-            let rows = try ([ClientContext.defaultName] + store.names).map { name in
-                let context = try store.read(name)
+            let rows = ([ClientContext.defaultName] + store.names).map { name in
+                let context = try? store.read(name)
                 let expiry = context?.certificate.map(CertificateAuthority.expiry) ?? 0
                 return [
                     name + (name == store.current ? " *" : ""),
-                    context?.addresses.joined(separator: ",") ?? "local node",
+                    context?.addresses.joined(separator: ",")
+                        ?? (name == ClientContext.defaultName ? "local node" : "damaged"),
                     context?.certificate.flatMap { CertificateAuthority.names(in: $0).common } ?? "",
                     expiry == 0 ? "" : Timestamp(seconds: Int64(expiry)).rfc3339,
                 ]
@@ -39,7 +41,14 @@ struct ContextCommand: ParsableCommand {
 
         @Argument(help: "Name of the context") var name: String
 
-        func run() throws { try ContextStore().use(name) }
+        func run() throws {
+            try ContextStore().use(name)
+            Terminal.printError("peerbuild now uses the context \(name). To switch buildx, run `peerbuild connect`.")
+            for variable in [ConnectionFlags.contextVariable, "PEERBUILD_HOST", "BUILDKIT_HOST"]
+            where ProcessInfo.processInfo.environment[variable]?.isEmpty == false {
+                Terminal.printError("warning: $\(variable) overrides the context; unset it")
+            }
+        }
     }
 
     struct Remove: ParsableCommand {

@@ -37,12 +37,12 @@ struct SignInClient: Sendable {
     /// Has a person approve a new code at the dashboard `page`, and returns the certificate of a public key.
     func signIn(at page: String, publicKey: [UInt8], scope: String?) async throws -> IssuedLogin {
         let secret = Data(RandomBytes.make(32)).base64EncodedString()
-        let link = page + "/#device"
-        Terminal.printError(
-            "Open \(link) in a browser on any machine, and enter this code:\n\n    "
-                + DeviceCode.text(ofHash: Digest.of(secret.utf8).bytes) + "\n")
+        let (key, link) = (Data(publicKey).base64EncodedString(), page + "/#device")
+        let code = DeviceCode.text(secret: secret, publicKey: key, scope: scope) { Digest.of($0).bytes }
+        Terminal.printError("Open \(link) in a browser on any machine, and enter this code:\n\n    \(code)\n")
+        Terminal.printError("Waiting for the approval. If the page shows a refusal, press Ctrl-C.")
         Self.openBrowser(link)
-        var headers = ["Device-Secret": secret, "Public-Key": Data(publicKey).base64EncodedString()]
+        var headers = ["Device-Secret": secret, "Public-Key": key]
         headers["Scope"] = scope
         let deadline = ContinuousClock.now + .seconds(DeviceCode.seconds)
         var failure = "nobody has entered the code"

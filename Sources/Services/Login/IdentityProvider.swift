@@ -51,6 +51,12 @@ final class IdentityProvider: Sendable {
         }
     }
 
+    /// Throws unless the provider answers now as the configured issuer.
+    func check() async throws(LoginError) {
+        discovered.withLock { $0 = nil }
+        try await contact { _, _ in }
+    }
+
     /// Exchanges the code of an attempt, and verifies the ID token.
     func redeem(_ code: String, of attempt: SignInAttempt) async throws(LoginError) -> Confirmation {
         let grant = [
@@ -166,7 +172,11 @@ final class IdentityProvider: Sendable {
         } catch LoginError.denied(let reason), LoginError.malformed(let reason) {
             throw .denied(reason)
         } catch {
-            throw .unavailable("cannot use the provider \(issuer.url): \(error); try again later")
+            let remedy =
+                (error as? HTTPError)?.kind == .tls
+                ? "have an administrator set ca in its rules"
+                : "try again later, or have an administrator check login.issuer"
+            throw .unavailable("cannot use the provider \(issuer.url): \(error); \(remedy)")
         }
     }
 

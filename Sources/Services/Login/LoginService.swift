@@ -163,6 +163,12 @@ package final class LoginService: NodeComponent {
         guard !rules.isEmpty else {
             throw .denied("no login.rule has the token's issuer \(ClientIdentity.escaped(token.issuer)); add one")
         }
+        // A person's ID token needs the checks of a sign-in, such as that of its nonce.
+        guard token.issuer != settings.issuer || !token.audiences.contains(settings.clientID) else {
+            throw .denied(
+                "the token is meant for the sign-in of people; for jobs of this issuer, have an administrator set "
+                    + "login.audience to another value than login.client-id")
+        }
         try token.check(audience: settings.audience, at: Int64(Date().timeIntervalSince1970))
         // Two Kubernetes clusters can have the same issuer and different keys, so each rule's own keys count.
         var failure: LoginError?

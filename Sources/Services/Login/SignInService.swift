@@ -27,6 +27,7 @@ package final class SignInService: NodeComponent {
         let step: SignInStep
         let headers: [String: String]
         let remote: String
+        let isOverLimit: Bool
 
         func bytes(_ name: String) -> Data? { headers[name].flatMap { Data(base64Encoded: $0) } }
     }
@@ -91,13 +92,22 @@ package final class SignInService: NodeComponent {
         } while (try? await Task.sleep(for: Self.expiryInterval)) != nil
     }
 
+    /// Returns why people cannot sign in at this node's provider; nil if they can, or if it has none.
+    package func providerProblem() async -> String? {
+        do { try await provider?.check() } catch { return error.description }
+        return nil
+    }
+
     /// Whether the person who got a token has signed out.
     package func hasEnded(_ token: AccessToken) -> Bool { token.signIn.flatMap { map.table[$0] }?.hasEnded == true }
 
     /// Responds to a request for `AccessRules.signInPath`.
     package func respond(_ http: HTTPServerRequest) async -> HTTPServerResponse {
-        if let refusal = logins.limitRate(of: http, kind: "people") { return refusal }
         let step = SignInStep(rawValue: http.query["step"] ?? "")
+        // Behind a load balancer, strangers share everybody's address. So beyond its limit, only the steps that make
+        // the node call the provider for a stranger are refused, and the failures of the others are not audited.
+        let overLimit = logins.limitRate(of: http, kind: "people")
+        if let overLimit, step == .start || step == .finish { return overLimit }
         do throws(LoginError) {
             // Browsers send `Origin` with a GET only for another site; programs send neither header.
             guard ["same-origin", "none", nil].contains(http.headers["sec-fetch-site"]), http.headers["origin"] == nil
@@ -106,7 +116,8 @@ package final class SignInService: NodeComponent {
             // This must work while the nodes with the CA's key are down.
             guard step != .signOut else { return try await signOut(http) }
             let request = Request(
-                step: step, headers: http.headers.filter { Request.headerNames.contains($0.key) }, remote: http.address)
+                step: step, headers: http.headers.filter { Request.headerNames.contains($0.key) }, remote: http.address,
+                isOverLimit: overLimit != nil)
             guard logins.sign == nil else { return await serve(request).http }
             return await logins.forward { peer in
                 try await logins.dialer.withStream(.signIn, to: peer, timeout: LoginService.forwardTimeout) { stream in
@@ -115,6 +126,7 @@ package final class SignInService: NodeComponent {
                 }.http
             }
         } catch {
+            if let overLimit { return overLimit }
             let (status, text) = logins.refuse(
                 error, http.path, .anonymous, from: http.address, ["target": step?.rawValue ?? ""])
             return .text(text, status: status)
@@ -153,6 +165,7 @@ package final class SignInService: NodeComponent {
             logins.audit("succeeded", AccessRules.signInPath, identity, from: request.remote, details)
             return try Self.json(result)
         } catch {
+            if request.isOverLimit, identity == .anonymous { return Response(status: 429, text: "\(error)") }
             let (status, text) = logins.refuse(error, AccessRules.signInPath, identity, from: request.remote, details)
             return Response(status: status, text: text)
         }
@@ -209,13 +222,12 @@ package final class SignInService: NodeComponent {
         let confirmed = try await provider.redeem(request.headers["code"] ?? "", of: attempt)
         let subject = confirmed.claims.values["sub"] ?? ""
         details["sub"] = ClientIdentity.escaped(subject)
-        let person = try Person(confirmed.claims, settings: logins.settings, policies: logins.policies)
+        let person = try self.person(confirmed.claims)
         // The record must outlast the attempt.
         let expiry = max(attempt.expiry, now + Int(logins.settings.sessionLifetime.components.seconds))
         var records = [SignInRecord(key: attempt.state, name: person.name, expiry: expiry)]
         let token = AccessToken(for: person, signIn: records[0])
         identity = token.identity
-        guard !logins.isRevoked(person.name) else { throw .denied(identity.revocation) }
         guard let text = try? tokens.sign(token, for: .dashboard) else { throw .unavailable("cannot sign a token") }
         var session = Session(token: text, person: person)
         switch attempt.purpose {
@@ -228,10 +240,12 @@ package final class SignInService: NodeComponent {
         case .device:
             let login = DeviceLogin(
                 issuer: confirmed.claims.issuer, subject: subject, person: person, refreshToken: confirmed.refreshToken)
+            let approval = DeviceApproval(
+                key: try Self.deviceKey(request.headers["device-code"]), expiry: now + DeviceCode.seconds, login: login)
             records.append(
                 SignInRecord(
-                    key: try Self.deviceKey(request.headers["device-code"]), name: person.name,
-                    expiry: now + DeviceCode.seconds, approval: Array(try login.sealed(withKeyAt: keyPath))))
+                    key: approval.key, name: person.name, expiry: approval.expiry,
+                    approval: Array(try approval.sealed(withKeyAt: keyPath))))
         }
         try await change { [records] table throws(LoginError) in
             for record in records { try table.admit(record) }
@@ -240,15 +254,26 @@ package final class SignInService: NodeComponent {
         return session
     }
 
+    private func person(_ claims: TokenClaims) throws(LoginError) -> Person {
+        try Person(claims, settings: logins.settings, policies: logins.policies, isRevoked: logins.isRevoked)
+    }
+
     /// Returns nil while nobody has approved the device's code.
     private func collect(_ request: Request, _ identity: inout ClientIdentity) async throws(LoginError) -> IssuedLogin?
     {
-        let secret = request.headers["device-secret"] ?? ""
-        let key = try Self.deviceKey(DeviceCode.text(ofHash: Digest.of(secret.utf8).bytes))
+        let code = DeviceCode.text(
+            secret: request.headers["device-secret"] ?? "", publicKey: request.headers["public-key"] ?? "",
+            scope: request.headers["scope"]
+        ) { Digest.of($0).bytes }
+        let key = try Self.deviceKey(code)
         guard let record = map.table[key], now <= record.expiry else { return nil }
         let used = LoginError.denied("the device code was used before; run `peerbuild login` again")
         guard !record.hasEnded else { throw used }
-        var login = try DeviceLogin(sealed: Data(record.approval), withKeyAt: keyPath)
+        let approval = try DeviceApproval(sealed: Data(record.approval), withKeyAt: keyPath)
+        guard approval.key == key, now <= approval.expiry else {
+            throw .denied("the approval is not that of this code; run `peerbuild login` again")
+        }
+        var login = approval.login
         login.publicKey = request.bytes("public-key")
         login.scope = request.headers["scope"]
         let issued = try issue(login, as: &identity)
@@ -267,7 +292,7 @@ package final class SignInService: NodeComponent {
             login.publicKey != nil
         else { throw .denied("the login is not one of this cluster's provider; run `peerbuild login` again") }
         let confirmed = try await provider.refresh(token, subject: login.subject)
-        let person = try Person(confirmed.claims, settings: logins.settings, policies: logins.policies)
+        let person = try self.person(confirmed.claims)
         // With fewer claims, another rule could give a name that a revocation does not cover.
         guard confirmed.hasIDToken || person.name == login.person.name else {
             throw .denied("the provider has not confirmed the name \(login.person.name); run `peerbuild login` again")

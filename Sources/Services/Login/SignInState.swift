@@ -4,7 +4,7 @@ internal import Sodium
 
 /// State of a sign-in that a client or the cluster's map holds, encrypted so that only nodes with the CA's key read it.
 ///
-/// Any of those nodes can then serve the next step. The cluster key would not do, because it must give no certificates.
+/// Any of those nodes can then serve the next step. With the cluster key, any node's disk would give refresh tokens.
 protocol SignInState: Codable, Sendable {
     /// Names it in errors, and keeps it from being read as another type.
     static var noun: String { get }
@@ -30,6 +30,19 @@ struct SignInAttempt: SignInState {
     let redirect: String
     /// A Unix time.
     let expiry: Int
+}
+
+/// A person's approval of one `peerbuild login`.
+///
+/// Every node can write the map that holds it, so a copy under another code or with a later expiry must be useless.
+struct DeviceApproval: SignInState {
+    static let noun = "approval"
+
+    /// The key of its record.
+    let key: String
+    /// A Unix time.
+    let expiry: Int
+    let login: DeviceLogin
 }
 
 /// What `peerbuild login` gets its certificates with.

@@ -48,6 +48,10 @@ enum TeamsSandbox {
         ip link add eth1 type veth peer name eth2 netns $second
         ssh build-2.example boot 2
         boot 1
+        # The kernel reports a carrier up to a second late, and a node does not start without one.
+        until ip link show eth1 | grep -q 'state UP' && ssh build-2.example ip link show eth2 | grep -q 'state UP'; do
+            sleep 0.05
+        done
 
         peerbuild cert init --ca-dir issuer $github >/dev/null 2>&1
         openssl genrsa -out signer.pem 2048

@@ -45,7 +45,7 @@ extension NodeConnection {
         }) {
             return "the node requires a valid client certificate from its own CA; check --tlscert and --tlskey"
         }
-        return "check that this is a node's --addr, not its --bind, and whether it needs --tlscacert"
+        return "check that this is a node's --addr, not its --bind, and whether it needs --tlscacert or --context"
     }
 
     // MARK: Builds

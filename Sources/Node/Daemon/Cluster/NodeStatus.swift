@@ -178,7 +178,9 @@ struct NodeStatus: Sendable {
                     "node \(member.name) is avoided because its transfers stall; \(StallMonitor.remedy)")
             }
             if member.metadata.capabilities.contains(.configurationChanged) {
-                view.warnings.append("the configuration of node \(member.name) has changed; restart it to apply that")
+                view.warnings.append(
+                    "the configuration of node \(member.name) has changed; check it with `peerbuild node "
+                        + "--check-config`, and restart the node")
             }
             if member.id == peers.cluster.selfID, settings.worker.networkMode != .none,
                 let problem = steps.networkProblem

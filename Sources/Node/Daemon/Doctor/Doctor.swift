@@ -7,6 +7,7 @@ internal import Files
 internal import Foundation
 internal import Gossip
 internal import Interfaces
+internal import Login
 internal import Synchronization
 internal import Tasks
 internal import Wire
@@ -51,16 +52,21 @@ final class Doctor: NodeComponent {
     private let health: RuntimeHealth
     private let steps: ContainerExecutor
     private let bucket: BucketService?
+    private let signIns: SignInService
     /// The latest UDP probes of each member.
     let probes = Mutex<[PeerID: (id: UInt8, bytes: Int)]>([:])
     let nextProbe = Atomic<UInt8>(0)
 
     init(
         _ settings: NodeConfiguration, peers: PeerNetwork, health: RuntimeHealth, steps: ContainerExecutor,
-        bucket: BucketService?
+        bucket: BucketService?, signIns: SignInService
     ) {
+        self.settings = settings
+        self.peers = peers
+        self.health = health
+        self.steps = steps
         self.bucket = bucket
-        (self.settings, self.peers, self.health, self.steps) = (settings, peers, health, steps)
+        self.signIns = signIns
     }
 
     /// Runs the checks on all members, then compares their clocks and sends them full-size packets.
@@ -90,7 +96,11 @@ final class Doctor: NodeComponent {
         findings += settings.process.changedFiles().map {
             Finding(
                 .warning, .node, "\($0) has changed since the node started",
-                remedy: "restart the node to apply it, for example with `systemctl restart peerbuild`")
+                remedy: "run `peerbuild node --check-config`, and restart the node (`systemctl restart peerbuild`)")
+        }
+        if let problem = await signIns.providerProblem() {
+            findings.append(
+                Finding(.warning, .certificates, "people cannot sign in", remedy: problem))
         }
         // A node that has joined nobody, such as the temporary one of `MachineDiagnosis`, knows nothing of its cluster.
         let members = peers.cluster.upPeers

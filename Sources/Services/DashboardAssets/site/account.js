@@ -9,7 +9,7 @@ export const account = {offer: undefined, result: undefined, error: '', onChange
 const person = () => localStorage.token && localStorage.person && JSON.parse(localStorage.person);
 
 async function call(step, headers) {
-  const answer = await fetch(`api/v1/sign-in?step=${step}`, {headers, signal: AbortSignal.timeout(30e3)}), text = await answer.text();
+  const answer = await fetch(`api/v1/sign-in?step=${step}`, {headers, keepalive: true, signal: AbortSignal.timeout(30e3)}), text = await answer.text();
   if (!answer.ok) throw new RangeError(text.trim());
   return JSON.parse(text);
 }
@@ -22,7 +22,9 @@ async function reporting(work) {
 
 export async function loadOffer() {
   if (location.protocol !== 'https:') return;
-  try { account.offer = await call('offer'); } catch { return setTimeout(() => model.link === 'denied' && loadOffer(), offerRetryDelay); }
+  account.offer = await call('offer').catch(() => {});
+  account.isUnanswered = !account.offer;
+  if (account.isUnanswered) setTimeout(() => model.link === 'denied' && loadOffer(), offerRetryDelay);
   account.onChange();
 }
 
@@ -35,6 +37,8 @@ const start = (purpose, headers = {}) => reporting(async () => {
 
 const base64 = buffer => btoa(String.fromCharCode(...new Uint8Array(buffer)));
 const signOut = token => call('sign-out', {Authorization: `Bearer ${token}`});
+// A later sign-out could not end a sign-in whose token is replaced.
+export const endSignIn = async () => person() && signOut(localStorage.token).catch(() => {});
 
 // Completes a sign-in if the provider has sent the browser here.
 export const finish = () => reporting(async () => {
@@ -48,8 +52,7 @@ export const finish = () => reporting(async () => {
   const keys = purpose === 'certificate' && await crypto.subtle.generateKey({name: 'ECDSA', namedCurve: 'P-256'}, true, ['sign']);
   if (keys) headers['Public-Key'] = base64(await crypto.subtle.exportKey('spki', keys.publicKey));
   const session = await call('finish', {...headers, Page: page, Attempt: attempt, State: query.get('state'), Code: query.get('code') ?? ''});
-  // A later sign-out could not end the sign-in that this one replaces.
-  if (person()) await signOut(localStorage.token).catch(() => {});
+  await endSignIn();
   Object.assign(localStorage, {person: JSON.stringify(session.person), token: session.token});
   account.result = {purpose, ...session.login};
   if (!keys) return;
@@ -79,8 +82,9 @@ function buildxCommand() {
 export const actions = {
   signIn: () => start('dashboard'),
   signOut: () => reporting(async () => {
-    await signOut(localStorage.token);
+    const {token} = localStorage;
     localStorage.clear();
+    await signOut(token).catch(error => { throw new RangeError(`This browser has forgotten the sign-in, but the cluster has not ended it: ${error.message}`); });
     location.reload();
   }),
   approve: () => start('device', {'Device-Code': document.getElementById('device-code').value.replace(/[^ -~]/g, '')}),
@@ -97,7 +101,7 @@ const signInButton = (action, label) => isElsewhere() ? h('a', {href: `${account
 const unavailable = () => h('p', 'This cluster has no provider to sign in with, or its nodes for logins do not answer.');
 
 export const accountBar = () => person() && [
-  h('a', {href: '#connect'}, 'Connect'), h('span.who', person().name.replace(/^oidc:/, '')), button('signOut', 'Sign out', ''),
+  h('a', {href: '#connect'}, 'Connect'), h('span.who', person().name), button('signOut', 'Sign out', ''),
 ];
 
 export const errorBanner = () => account.error && h('p.error', account.error);
@@ -106,6 +110,7 @@ export function access() {
   const command = h('pre', `peerbuild dashboard --url ${base}`), error = model.error && h('p.error', model.error);
   if (!account.offer?.page) {
     return [h('h1', 'Open the dashboard with a link'), error,
+      account.isUnanswered && h('p', 'If this cluster has a sign-in, its nodes for logins do not answer. This page keeps trying.'),
       h('p', 'Run this command with your client certificate, and open the link that it prints. This page then continues.'), command];
   }
   return [h('h1', 'Sign in to see your builds'), error, h('div.controls', signInButton('signIn', 'Sign in')),
@@ -136,6 +141,7 @@ export function connect() {
       result?.file ? button('certificate', 'Get a new certificate', '') : signInButton('certificate', 'Download a certificate')),
     h('h3', 'With peerbuild on Linux'), h('p', 'These commands also renew the certificate, and let builds fail over:'),
     h('pre', `peerbuild login ${base}\npeerbuild connect`),
-    h('p', 'If your system does not trust this site, add ', h('code', '--tlscacert ca.pem'), ' to the first.'), h('div.controls', button('authorityFile', 'Download ca.pem', '')),
+    h('p', 'If your system does not trust this site, add its CA to the first with ', h('code', '--tlscacert'), '. Without a load balancer that has its own certificate, that is the cluster\'s CA.'),
+    h('div.controls', button('authorityFile', 'Download ca.pem', '')),
   ];
 }

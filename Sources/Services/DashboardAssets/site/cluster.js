@@ -41,7 +41,7 @@ export function headline() {
     return [h('h1', `${count(builds, 'build')} running`), h('p', [`${count(running.length, 'step')} running on ${slots}`, ...more].filter(Boolean).join(' · '))];
   }
   return [
-    h('h1', model.scope === '/' ? 'Nothing to build' : `Nothing to build in ${model.scope}`),
+    h('h1', model.scope === '/' ? 'No build is running' : `No build is running in ${model.scope}`),
     h('p', `${slots}. Start with `, h('code', 'peerbuild build .'),
       model.members.length === 1 && model.scope === '/' && [' or add a node with ', h('code', 'peerbuild node --join')]),
   ];

@@ -33,6 +33,7 @@ function takeToken() {
   const token = /^#token=([\w%]+)$/.exec(location.hash)?.[1];
   if (!token) return false;
   history.replaceState(null, '', location.pathname);
+  signIn.endSignIn();
   try { localStorage.token = decodeURIComponent(token); } catch { return false; }
   delete localStorage.person;
   return true;
