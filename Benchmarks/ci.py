@@ -1,14 +1,14 @@
 """Compares the work of CI jobs with buildkitd, on real data: scripts/bench ci --repository DIR [OPTION]... [ROW]...
 
-  1  a fresh checkout of the next commit: COPY, RUN and push, at the next node
-  2  a fresh checkout of the same commit, at another node
-  3  three small steps on a large cache mount; filling a mount with 400 MB and compiling
-  4  the time between two steps, after pip install and after 50,000 small files
-  5  a cold node until the first RUN, also at 400 Mbit/s
-  6  COPY --from of Go's tree
-  7  a push after one file changed in Go's tree
-  8  layer bytes downloaded when no step reads them
-  9  the size of source-code layers
+  next-commit  a fresh checkout of the next commit: COPY, RUN and push, at the next node
+  same-commit  a fresh checkout of the same commit, at another node
+  cache-mount  three small steps on a large cache mount; filling a mount with 400 MB and compiling
+  between-steps  the time between two steps, after pip install and after 50,000 small files
+  cold-node  a cold node until the first RUN, also at 400 Mbit/s
+  copy-from  COPY --from of Go's tree
+  one-change  a push after one file changed in Go's tree
+  unread-layers  layer bytes downloaded when no step reads them
+  layer-size  the size of source-code layers
   disk  the disk usage after 30 commits and 5 similar sets of Python packages, against one buildkitd
   package  the disk usage that one small package adds to a layer of PyTorch
   join  a new node at 1 Gbit/s: pip install on a base of 1 GB that a peer has
@@ -18,7 +18,7 @@
   memory  the nodes' memory while an image of more than 10 GB is built, moved and pushed; needs 40 GB of disk
   soak  consecutive commits on three nodes with small disks; runs only if named
 
-Stock buildx drives a cluster of three nodes with default settings, and three separate buildkitd. In rows 1 and 2,
+Stock buildx drives a cluster of three nodes with default settings, and three separate buildkitd. In the first two rows,
 `peerbuild build` then drives a new cluster. The sides alternate, and each figure is a median. The command exits
 with 1 if a target is missed, or if the sides push different trees.
 """
@@ -48,7 +48,7 @@ from inputs import TORCH_WHEELS, download, download_weights, make_inputs
 
 NODES = 3
 OURS, THEIRS, OLDER, ROOTLESS = "peerbuild", "buildkitd", "older", "rootless"
-# The clients of rows 1 and 2. That of buildkitd is always buildx.
+# The clients of the rows next-commit and same-commit. That of buildkitd is always buildx.
 BUILDX, OWN_CLIENT = "buildx", "peerbuild build"
 API_PORTS = range(10_240, 11_264)
 PEER_PORTS = range(11_264, 12_288)
@@ -303,7 +303,7 @@ class Bench:
         self.job_dockerfile(self.base)
         commits = self.commits(NODES + self.options.rounds)
         for client in BUILDX, OWN_CLIENT:
-            kinds = [Kind(f"1: fresh checkout of the next commit, {client}, s"), Kind(f"... sent by {client}, MB")]
+            kinds = [Kind(f"Fresh checkout of the next commit, {client}, s"), Kind(f"... sent by {client}, MB")]
             with self.daemons() as daemons:
                 for number, is_warm_up in self.rounds(NODES):
                     self.job(daemons, client, commits[number], number, kinds, is_warm_up)
@@ -313,7 +313,7 @@ class Bench:
         self.job_dockerfile(self.base)
         commits = self.commits(NODES + self.options.rounds)
         for client in BUILDX, OWN_CLIENT:
-            elsewhere = [Kind(f"2: fresh checkout of the same commit at another node, {client}, s"),
+            elsewhere = [Kind(f"Fresh checkout of the same commit at another node, {client}, s"),
                          Kind(f"... sent by {client}, MB")]
             again = [Kind(f"... at the same node, {client}, s")]
             with self.daemons() as daemons:
@@ -333,7 +333,7 @@ class Bench:
                 self.build(daemons[side][0])
             for number, is_warm_up in self.rounds():
                 steps(*(f"echo {number} >/cache/{number}-{step}" for step in range(3)))
-                self.measure([Kind("3: three small steps on a cache mount, s", 1.0)],
+                self.measure([Kind("Three small steps on a cache mount, s", 1.0)],
                              lambda side: self.timed(daemons[side][0]), is_warm_up)
             steps("find /cache -type f -exec sha256sum {} + | sort >/listing")
             self.push_and_compare(daemons, "mount")
@@ -362,7 +362,7 @@ class Bench:
                 for number, is_warm_up in self.rounds():
                     self.dockerfile(f"FROM {self.base}", f"RUN echo {number} >/round",
                                     f"RUN --mount=target=/mnt {command} && {PRINT_CLOCK}", f"RUN {PRINT_CLOCK}")
-                    self.measure([Kind(f"4: until the next step after {name}, s", 1.0)], gap, is_warm_up)
+                    self.measure([Kind(f"Until the next step after {name}, s", 1.0)], gap, is_warm_up)
                 self.push_and_compare(daemons, "steps", packages)
 
     def cold_node(self):
@@ -371,7 +371,7 @@ class Bench:
             return [clock_readings(self.build(daemons[side][0]))[0] - began]
 
         self.dockerfile(f"FROM {self.base}", f"RUN {PRINT_CLOCK} && ls -R /usr >/listing")
-        for name, rate in ("5: cold node until the first RUN, s", None), ("... at 400 Mbit/s, s", "400mbit"):
+        for name, rate in ("Cold node until the first RUN, s", None), ("... at 400 Mbit/s, s", "400mbit"):
             for number, _ in self.rounds(0):
                 with self.daemons() as daemons:
                     with link_rate(rate) if rate else contextlib.nullcontext():
@@ -389,7 +389,7 @@ class Bench:
         with self.daemons() as daemons:
             for number, is_warm_up in self.rounds():
                 self.dockerfile(f"FROM {self.base} AS base", "FROM base", f"COPY --from=base /usr/local/go /{number}")
-                self.measure([Kind("6: `COPY --from` of Go's tree, s", 0.3)],
+                self.measure([Kind("`COPY --from` of Go's tree, s", 0.3)],
                              lambda side: self.timed(daemons[side][0]), is_warm_up)
             # A copy writes only a manifest, from which the next step makes a directory to mount.
             for number, is_warm_up in self.rounds():
@@ -407,7 +407,7 @@ class Bench:
             for number, is_warm_up in self.rounds():
                 with open(sources[len(sources) * number // (self.options.rounds + 1)], "a") as file:
                     file.write(f"// {number}\n")
-                self.measure([Kind("7: push after one file changed in Go's tree, s", 0.15)], lambda side: self.timed(
+                self.measure([Kind("Push after one file changed in Go's tree, s", 0.15)], lambda side: self.timed(
                     daemons[side][0], *push_flags(f"{side}/change"), context=tree), is_warm_up)
             self.compare("change")
 
@@ -427,7 +427,7 @@ class Bench:
         self.dockerfile(f"FROM {self.debian}", "COPY --link . /app")
         for number, _ in self.rounds(0):
             with self.daemons() as daemons:
-                self.measure([Kind("8: layers downloaded for `COPY --link`, MB", None, 0)],
+                self.measure([Kind("Layers downloaded for `COPY --link`, MB", None, 0)],
                              lambda side: downloaded(side, f"linked{number}"))
             self.compare(f"linked{number}")
         self.dockerfile(f"FROM {self.debian}", "COPY . /app", "RUN cp -a /usr/share /copy")
@@ -449,7 +449,7 @@ class Bench:
         with self.daemons() as daemons:
             for commit in self.commits(self.options.rounds):
                 with self.checkout(commit) as folder:
-                    self.measure([Kind("9: layer of the repository, MB", 1.03)], size)
+                    self.measure([Kind("Layer of the repository, MB", 1.03)], size)
                 self.compare("source")
             folder = self.inputs / "go/src"
             self.measure([Kind("... of Go's sources, MB", 1.03)], size)
@@ -698,9 +698,10 @@ class Bench:
         self.figures.clear()
 
 
-ROWS = {"1": Bench.next_commit, "2": Bench.same_commit, "3": Bench.cache_mount, "4": Bench.between_steps,
-        "5": Bench.cold_node, "6": Bench.copy_from, "7": Bench.one_change, "8": Bench.unread_layers,
-        "9": Bench.layer_size, "disk": Bench.disk, "package": Bench.package, "bake": Bench.bake,
+ROWS = {"next-commit": Bench.next_commit, "same-commit": Bench.same_commit, "cache-mount": Bench.cache_mount,
+        "between-steps": Bench.between_steps, "cold-node": Bench.cold_node, "copy-from": Bench.copy_from,
+        "one-change": Bench.one_change, "unread-layers": Bench.unread_layers,
+        "layer-size": Bench.layer_size, "disk": Bench.disk, "package": Bench.package, "bake": Bench.bake,
         "join": Bench.join, "tiny": Bench.tiny_steps, "large": Bench.large, "memory": Bench.memory}
 
 
@@ -739,7 +740,7 @@ def parse_options():
     options = parser.parse_args()
     options.peerbuild = os.environ["PEERBUILD_BINARY"]
     if not set(options.rows) <= {*ROWS, "soak"} or options.rounds < 1 or options.commits < 10:
-        parser.error("the rows are 1 to 9, disk, package, join, tiny, bake, large, memory and soak; "
+        parser.error(f"the rows are {', '.join(ROWS)} and soak; "
                      "--rounds must be at least 1, and --commits at least 10")
     try:
         options.rootless = options.rootless and pwd.getpwnam(options.rootless)

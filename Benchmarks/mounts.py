@@ -5,7 +5,7 @@
   private  jobs with a private mount
   none  jobs without a mount
   commits  60 commits of four projects that use apt, Go, Cargo and uv, with a mirror at 20 Mbit/s
-  large  one node with a large mount: row 3 of `scripts/bench ci`, whose inputs it shares
+  large  one node with a large mount: the row cache-mount of `scripts/bench ci`, whose inputs it shares
 
 For jobs, stock buildx sends eight jobs at once, in turn, to a cluster and to as many separate buildkitd. Each job has one step of
 two CPU seconds. A machine is a cgroup with a CPU quota, which limits a daemon and its steps; this needs cgroup v1. The
