@@ -4,6 +4,6 @@ persistence:
 cacheBucket:
   url: s3://builds/cache
   keySecret: bucket
-  # Leave this out with a pod identity, and set serviceAccountName.
+  # Leave this out with a pod identity, and set serviceAccount.
   credentialsSecret: bucket
   maxSize: 500GB

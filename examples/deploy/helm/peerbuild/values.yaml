@@ -12,6 +12,10 @@ imagePullSecrets: []
 # userns:     privileged only inside the pod's user namespace (`hostUsers: false`).
 # rootless:   user 1000 without privileges. Steps share the pod's PID and network namespaces.
 securityMode: privileged
+# Each field replaces the one that securityMode sets for the container or the pod. For example:
+#   securityContext: {seLinuxOptions: {type: spc_t}}
+securityContext: {}
+podSecurityContext: {}
 
 # StatefulSet, or DaemonSet for one pod on each Kubernetes node.
 kind: StatefulSet
@@ -45,7 +49,7 @@ cacheBucket:
   url: ""
   # A Secret whose entry `key` is from `peerbuild keygen`. The chart makes none, because it must outlive the release.
   keySecret: ""
-  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Empty uses the identity of serviceAccountName.
+  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Empty uses the identity of serviceAccount.
   credentialsSecret: ""
   # Empty values use the node's defaults.
   endpoint: ""
@@ -64,6 +68,9 @@ extraEnv: []
 envFrom: []
 extraVolumes: []
 extraVolumeMounts: []
+initContainers: []
+extraContainers: []
+hostAliases: []
 
 nodeSelector: {}
 tolerations: []
@@ -72,7 +79,15 @@ affinity: {}
 topologySpreadConstraints:
   - {maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway}
 priorityClassName: ""
-serviceAccountName: ""
+runtimeClassName: ""
+schedulerName: ""
+dnsPolicy: ""
+dnsConfig: {}
+serviceAccount:
+  create: false
+  # Empty is the namespace's default account. With `create`, each pool then gets one with the name of its workload.
+  name: ""
+  annotations: {}
 # Annotations of the StatefulSet or DaemonSet.
 annotations: {}
 podAnnotations: {}

@@ -93,6 +93,9 @@ untrusted, or none for the pods with the CA's key.
   {{- $isUntrusted := (get ($.Values.pools | default dict) $name | default dict).untrusted }}
   {{- $_ := set $pool "builds" (eq $name "login" | ternary "none" (empty $isUntrusted | ternary "trusted" "untrusted")) }}
   {{- $_ := set $pool "config" (include "peerbuild.config" $pool) }}
+  {{- $account := $pool.serviceAccount | default dict }}
+  {{- $accountName := $account.name | default $pool.serviceAccountName | default (empty $account.create | ternary "" $pool.name) }}
+  {{- $_ := set $pool "serviceAccountName" $accountName }}
   {{- $_ := set $pool "autoscaled" (ne $pool.autoscaling.type "none") }}
   {{- $_ := set $pool "minimum" ($pool.autoscaled | ternary $pool.autoscaling.minReplicas $pool.replicas) }}
   {{- include "peerbuild.oneOf" (list "kind" $pool.kind "StatefulSet" "DaemonSet") }}
@@ -107,6 +110,32 @@ untrusted, or none for the pods with the CA's key.
   {{- $_ := set $pools $name $pool }}
 {{- end }}
 {{- toJson $pools }}
+{{- end }}
+
+{{/* The security context of a pool's container: what its securityMode needs, with each field of securityContext in its place. */}}
+{{- define "peerbuild.securityContext" -}}
+{{- $context := dict "privileged" true }}
+{{- if eq .securityMode "rootless" }}
+  {{- $context = dict "runAsNonRoot" true "runAsUser" 1000 "runAsGroup" 1000 }}
+  {{- /* newuidmap and newgidmap need these two to set up the node's user namespace. */}}
+  {{- $_ := set $context "allowPrivilegeEscalation" true }}
+  {{- $_ := set $context "capabilities" (dict "drop" (list "ALL") "add" (list "SETUID" "SETGID")) }}
+  {{- range list "seccompProfile" "appArmorProfile" }}{{ $_ := set $context . (dict "type" "Unconfined") }}{{ end }}
+{{- end }}
+{{- range $field, $value := .securityContext }}{{ $_ := set $context $field $value }}{{ end }}
+{{- toYaml $context }}
+{{- end }}
+
+{{/* The same for its pods. */}}
+{{- define "peerbuild.podSecurityContext" -}}
+{{- $context := deepCopy (.podSecurityContext | default dict) }}
+{{- if eq .securityMode "rootless" }}
+  {{- /* With the default policy, every restart would change the owners and modes of the files in cached layers. */}}
+  {{- $_ := merge $context (dict "fsGroup" 1000 "fsGroupChangePolicy" "OnRootMismatch") }}
+{{- else if hasKey $context "fsGroup" }}
+  {{- fail "podSecurityContext.fsGroup would let a group read the cluster key, which a node refuses: remove it, or set securityMode=rootless" }}
+{{- end }}
+{{- toYaml $context }}
 {{- end }}
 
 {{/* Not empty if logins admit guests, or jobs that a rule marks as untrusted. */}}

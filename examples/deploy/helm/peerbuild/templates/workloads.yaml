@@ -65,7 +65,7 @@ spec:
       # A Service named peerbuild would otherwise set variables that begin with PEERBUILD_.
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ add .drainSeconds 30 }}
-      {{- range $key := list "imagePullSecrets" "serviceAccountName" "priorityClassName" "nodeSelector" "tolerations" "affinity" }}
+      {{- range $key := list "imagePullSecrets" "serviceAccountName" "priorityClassName" "runtimeClassName" "schedulerName" "nodeSelector" "tolerations" "affinity" "dnsPolicy" "dnsConfig" "hostAliases" "initContainers" }}
       {{- with get $pool $key }}
       {{ $key }}: {{ toJson . }}
       {{- end }}
@@ -78,9 +78,9 @@ spec:
       {{- end }}
       {{- if eq .securityMode "userns" }}
       hostUsers: false
-      {{- else if $rootless }}
-      # With the default policy, every restart would change the owners and modes of the files in cached layers.
-      securityContext: {fsGroup: 1000, fsGroupChangePolicy: OnRootMismatch}
+      {{- end }}
+      {{- with include "peerbuild.podSecurityContext" . | fromYaml }}
+      securityContext: {{- toYaml . | nindent 8 }}
       {{- end }}
       containers:
         - name: node
@@ -193,19 +193,7 @@ spec:
           {{- with .envFrom }}
           envFrom: {{- toYaml . | nindent 12 }}
           {{- end }}
-          securityContext:
-            {{- if $rootless }}
-            runAsNonRoot: true
-            runAsUser: 1000
-            runAsGroup: 1000
-            # newuidmap and newgidmap need these to set up the node's user namespace.
-            allowPrivilegeEscalation: true
-            capabilities: {drop: [ALL], add: [SETUID, SETGID]}
-            seccompProfile: {type: Unconfined}
-            appArmorProfile: {type: Unconfined}
-            {{- else }}
-            privileged: true
-            {{- end }}
+          securityContext: {{- include "peerbuild.securityContext" . | nindent 12 }}
           ports:
             {{- if not $hasCAKey }}
             - {name: api, containerPort: 1234}
@@ -244,6 +232,7 @@ spec:
             {{- end }}
             {{- end }}
             {{- with .extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+        {{- with .extraContainers }}{{ toYaml . | nindent 8 }}{{ end }}
       volumes:
         - name: tls
           secret: {secretName: {{ include "peerbuild.serverSecret" $ }}, defaultMode: 256}
