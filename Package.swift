@@ -93,6 +93,9 @@ let package = Package(
         library("CJose", "jose", apt: "libjose-dev"),
         library("CYAML", "yaml-0.1", apt: "libyaml-dev"),
         .target(name: "CCommit", path: "Sources/System/CCommit"),
+        .target(
+            name: "CCompatibility", path: "Sources/System/CCompatibility",
+            linkerSettings: [.linkedLibrary("m"), .linkedLibrary("stdc++")]),
         .target(name: "CLinux", path: "Sources/System/CLinux", linkerSettings: [.linkedLibrary("resolv")]),
         .target(name: "CRE2", path: "Sources/System/CRE2", linkerSettings: [.linkedLibrary("re2")]),
         .target(name: "DashboardAssets", path: "Sources/Services/DashboardAssets", exclude: ["site"]),
@@ -328,9 +331,8 @@ let package = Package(
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
-                "Admission", "Authorization", "Bucket", "CCommit", "Client", "ClusterModel", "ControlAPI", "COpenSSL",
-                "Daemon",
-                "Dashboard",
+                "Admission", "Authorization", "Bucket", "CCommit", "CCompatibility", "Client", "ClusterModel",
+                "ControlAPI", "COpenSSL", "Daemon", "Dashboard",
                 "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection",
                 "GoFormats", "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "OCI",
                 "Processes", "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Tasks", "Telemetry", "TOMLKit",

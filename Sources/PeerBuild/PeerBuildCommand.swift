@@ -1,4 +1,5 @@
 internal import ArgumentParser
+internal import CCompatibility
 internal import COpenSSL
 internal import Client
 internal import Foundation
