@@ -145,7 +145,7 @@ struct BucketCollector: Sendable {
         }
         func write() async throws {
             try await client.index.rewrite(
-                index.names(.base) + index.names(.items) + index.damaged, of: index, as: .base, at: now,
+                index.names(.base) + index.names(.items) + Array(index.damaged), of: index, as: .base, at: now,
                 packBytes: plan.bytes, select: plan.kept)
         }
         do {

@@ -87,10 +87,7 @@ extension SolverShell {
 
     /// Waits for the remaining jobs of a dry run, and reports its steps.
     func dryRunReport(isComplete: Bool) async throws -> DryRunReport {
-        await withCheckedContinuation { waiter in
-            dryRun?.idleWaiters.append(waiter)
-            refuseRequestsIfIdle()
-        }
+        await waitUntilIdle()
         guard let state = dryRun, clients[state.build] != nil else { throw CancellationError() }
         let steps = await solver.predictions(for: state.build).concurrentMap(limit: Self.lookupsMax) {
             await self.step($0.id, $0.vertex, $0.prediction)
@@ -98,6 +95,15 @@ extension SolverShell {
         let isOpen = steps.contains { $0.status == .wouldRun || $0.status == .mayRun }
         return DryRunReport(
             wouldRun: state.hasWithheldRun || state.hasRefused || isOpen, complete: isComplete, steps: steps)
+    }
+
+    // Inlined into `dryRunReport`, this crashes Swift 6.2.3, which compiles for arm64.
+    @inline(never)
+    private func waitUntilIdle() async {
+        await withCheckedContinuation { waiter in
+            dryRun?.idleWaiters.append(waiter)
+            refuseRequestsIfIdle()
+        }
     }
 
     private func step(_ id: VertexID, _ vertex: Vertex, _ prediction: Solver.Prediction) async -> DryRunReport.Step {
