@@ -19,6 +19,7 @@ clone_commit() {
 release_file() {
     case $1 in
         deb) echo "peerbuild_$2_$3.deb" ;;
+        rpm) echo "peerbuild_$2_$3.rpm" ;;
         archive) echo "peerbuild_$2_linux_$3.tar.xz" ;;
         sbom) echo "peerbuild_$2_$3.spdx.json" ;;
         image) echo "peerbuild-image_$2_$3.tar" ;;
@@ -26,5 +27,5 @@ release_file() {
     esac
 }
 
-# packaged DIR PART: the path of the file that scripts/package writes for this source on this machine.
-packaged() { echo "$1/$(release_file "$2" "$(source_version)" "$(dpkg --print-architecture)")"; }
+# packaged DIR PART [ARCHITECTURE]: the path of the file that scripts/package writes for this source.
+packaged() { echo "$1/$(release_file "$2" "$(source_version)" "${3:-$(dpkg --print-architecture)}")"; }

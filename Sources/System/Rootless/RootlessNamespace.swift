@@ -136,16 +136,19 @@ package enum RootlessNamespace {
 
     /// Returns an error that names the setting which disables user namespaces, if there is one.
     private static func namespaceError(_ error: SystemError) -> RootlessError {
+        let loadProfile =
+            "copy share/peerbuild/apparmor-profile from /usr or /usr/local to /etc/apparmor.d/peerbuild, and run "
+            + "`sudo systemctl reload apparmor`"
         let settings = [
-            (name: "user.max_user_namespaces", bad: "0", good: "15000"),
-            (name: "kernel.unprivileged_userns_clone", bad: "0", good: "1"),
-            (name: "kernel.apparmor_restrict_unprivileged_userns", bad: "1", good: "0"),
+            (name: "user.max_user_namespaces", bad: "0", remedy: "set it to 15000 with sysctl"),
+            (name: "kernel.unprivileged_userns_clone", bad: "0", remedy: "set it to 1 with sysctl"),
+            (name: "kernel.apparmor_restrict_unprivileged_userns", bad: "1", remedy: loadProfile),
         ]
         let setting = settings.first {
             FileDescriptor.text(at: "/proc/sys/" + String($0.name.map { $0 == "." ? "/" : $0 })) == $0.bad + "\n"
         }
         if let setting {
-            return RootlessError("user namespaces are disabled; run `sudo sysctl \(setting.name)=\(setting.good)`")
+            return RootlessError("user namespaces are disabled by \(setting.name); \(setting.remedy)")
         }
         return RootlessError(
             "cannot create a user namespace (\(error)); in a container, disable the seccomp and AppArmor "
