@@ -111,6 +111,8 @@ final class StepContainer {
             specification.process.environment = egress.variables(specification.process.environment)
         }
         let placement = self.placement?.wait()
+        // crun 0.17, as in Ubuntu 22.04, refuses limits for a cgroup that it does not manage.
+        if placement != nil { specification.cgroup = nil }
         try executor.prepareRootless(specification, runtime, cgroup)
         // The router's forwarders replace the servers that a step cannot reach.
         if case .own(_, let router) = specification.network {

@@ -26,7 +26,8 @@ struct OCIRuntimeSpec {
     var mounts: [Mount]
     var ulimits: [Pb_Ulimit]
     var resources: Pb_LinuxResources?
-    var cgroup: String
+    /// The cgroup that the runtime creates and limits; nil if the node has done that.
+    var cgroup: String?
     var isInsecure: Bool
     var forbidsNewPrivileges: Bool
     /// Uses the node's PID namespace and `/proc`.
@@ -134,7 +135,8 @@ struct OCIRuntimeSpec {
             namespaces.append(JSONValue(["type": "network", "path": network.path]))
         }
         // A rootless node applies limits itself, and the kernel already denies its steps access to devices.
-        let cgroup = JSONValue(UserNamespace.current == nil ? ["cgroupsPath": cgroup, "resources": limits] : [:])
+        let isLimited = cgroup != nil && UserNamespace.current == nil
+        let cgroup = JSONValue(isLimited ? ["cgroupsPath": cgroup, "resources": limits] : [:])
         let own = Set(devices.map(\.path))
         let nodes = (isInsecure ? HostDevice.all().filter { !own.contains($0.path) } : []) + devices
         let sandbox = JSONValue([
