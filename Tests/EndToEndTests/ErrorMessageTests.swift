@@ -16,7 +16,7 @@ extension EndToEnd {
             ("$P", 0, "Get started:", "peerbuild build -o out ."),
             ("$P biuld .", 64, "`biuld` is not a command", "`peerbuild build`?"),
             ("$P ps", 64, "`ps` is not a command", "`peerbuild status`?"),
-            ("$P frobnicate", 64, "`frobnicate` is not a command of `peerbuild`\n", "`peerbuild --help`"),
+            ("$P frobnicate", 64, "`frobnicate` is not a command of `peerbuild`\n", "`peerbuild --help-all`"),
             ("$P help stauts", 64, "`stauts` is not a command", "`peerbuild status`?"),
             ("$P keys rotat", 64, "`rotat` is not a command", "`peerbuild keys rotate`?"),
             ("$P -H x status", 64, "options must follow the command", "`peerbuild status -H x`"),
