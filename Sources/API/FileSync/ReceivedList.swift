@@ -36,7 +36,8 @@ final class ReceivedList: ReceiverTarget {
             var listed = ListedEntry(
                 path: path, kind: try kind(of: entry, type: mode & S_IFMT, digest), mode: UInt16(mode & 0o7777),
                 modified: entry.modTime)
-            (listed.uid, listed.gid) = (entry.uid, entry.gid)
+            listed.uid = entry.uid
+            listed.gid = entry.gid
             metadataBytes += path.count + entry.linkname.utf8.count
             for (name, value) in entry.xattrs where DirectoryHandle.isContextAttribute(name) {
                 listed.attributes[name] = Array(value)

@@ -39,7 +39,9 @@ final class ReceivedTree: ReceiverTarget {
     private var receiving: DirectoryHandle
 
     init(root: DirectoryHandle, isMerging: Bool, ownership: DirectoryReceiver.Ownership) {
-        (self.root, self.isMerging, self.ownership) = (root, isMerging, ownership)
+        self.root = root
+        self.isMerging = isMerging
+        self.ownership = ownership
         receiving = root
         parent = root
     }

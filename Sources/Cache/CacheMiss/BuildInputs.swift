@@ -81,7 +81,8 @@ package struct BuildInputs: Sendable, Hashable {
         mutating func next() -> ArraySlice<UInt8> {
             let length = rest.prefix(3).reversed().reduce(0) { $0 << 8 | Int($1) }
             guard rest.count >= 3 + length else {
-                (rest, isDamaged) = ([], true)
+                rest = []
+                isDamaged = true
                 return []
             }
             defer { rest = rest.dropFirst(3 + length) }
@@ -92,7 +93,8 @@ package struct BuildInputs: Sendable, Hashable {
 
         mutating func number(below limit: Int) -> Int {
             if let number = Int(text()), number >= 0, number < limit { return number }
-            (rest, isDamaged) = ([], true)
+            rest = []
+            isDamaged = true
             return 0
         }
 

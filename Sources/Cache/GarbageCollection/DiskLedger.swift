@@ -146,7 +146,8 @@ package struct DiskLedger: Sendable {
     package mutating func record(_ scan: Scan, unmeasured: Int64 = 0) {
         // The running writes of untrusted scopes look like those of other programs, and must not lower a team's limit.
         let running = uses[DiskOwner(.root, isUntrusted: true)]?.running ?? 0
-        (share, teamBytes) = (scan.share + running + unmeasured, scan.teamBytes)
+        share = scan.share + running + unmeasured
+        teamBytes = scan.teamBytes
         // The report does not have the running writes that have reduced the free space.
         lendable = scan.lendable + running
         if scan.time < recalledUntil { lendable = 0 }
@@ -157,7 +158,8 @@ package struct DiskLedger: Sendable {
             var use = uses[owner] ?? Use()
             // The writes to cache mounts, contexts and repositories are in both numbers.
             use.measured = found.immutable + max(found.mutable, use.running)
-            (use.stored, use.storedBeforeScan) = (use.stored - use.storedBeforeScan, 0)
+            use.stored = use.stored - use.storedBeforeScan
+            use.storedBeforeScan = 0
             uses[owner] = use == Use() ? nil : use
         }
     }
@@ -183,7 +185,8 @@ package struct DiskLedger: Sendable {
                 limits.freeSpaceTarget(on: report.diskBytes, share: share),
                 share - DiskLimits.usableBytes(on: report.diskBytes, share: share))
             untrustedBytes = report.records.reduce(0) { $0 + ($1.isUntrusted ? $1.size : 0) }
-            (lendable, time) = (report.freeBytes - kept + untrustedBytes, now)
+            lendable = report.freeBytes - kept + untrustedBytes
+            time = now
             for entry in report.records where entry.owner != .root {
                 if !entry.isUntrusted { teamBytes[entry.owner.team.scope, default: 0] += entry.size }
                 let counts = entry.isUsedByBuilds && (entry.isUntrusted || now - entry.created <= Self.trustedAgeMax)

@@ -51,7 +51,8 @@ package struct GCPlan: Sendable {
 
     /// Creates an empty plan; `now` is in nanoseconds since 1970.
     package init(_ report: DiskUsageReport, now: Int64) {
-        (records, owned) = (report.withSavedImagesInRoot.records, report.records)
+        records = report.withSavedImagesInRoot.records
+        owned = report.records
         let graph = UsageGraph(report.records)
         self.graph = graph
         effectiveLastUsed = graph.propagatedToParents(

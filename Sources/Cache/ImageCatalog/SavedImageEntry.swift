@@ -12,7 +12,10 @@ package struct SavedImageEntry: Hashable, Sendable {
         let root: Digest
 
         package init(_ image: SavedImage) {
-            (scope, repository, tag, root) = (image.scope, image.repository, image.tag, image.root.digest)
+            scope = image.scope
+            repository = image.repository
+            tag = image.tag
+            root = image.root.digest
         }
 
         /// A hash that is the same on all nodes.
@@ -32,8 +35,11 @@ package struct SavedImageEntry: Hashable, Sendable {
     package let versionHash: UInt64
 
     package init(_ image: SavedImage, stamp: Int64, writer: PeerID, isRemoved: Bool = false, generation: UInt32 = 0) {
-        (self.image, self.stamp, self.writer) = (image, stamp, writer)
-        (self.isRemoved, self.generation) = (isRemoved, generation)
+        self.image = image
+        self.stamp = stamp
+        self.writer = writer
+        self.isRemoved = isRemoved
+        self.generation = generation
         let text = "\(Key(image).digest) \(stamp) \(writer) \(isRemoved) \(generation) \(image.holders.map(\.rawValue))"
         versionHash = Digest.of(text.utf8).bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) }
     }
@@ -53,7 +59,9 @@ package struct SavedImageEntry: Hashable, Sendable {
     /// The tombstone of this save, which does not affect a later one.
     package var removed: Self {
         var image = image
-        (image.blobs, image.holders, image.origins) = ([image.root], [], [])
+        image.blobs = [image.root]
+        image.holders = []
+        image.origins = []
         return Self(image, stamp: stamp, writer: writer, isRemoved: true)
     }
 

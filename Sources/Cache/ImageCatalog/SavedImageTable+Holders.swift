@@ -36,7 +36,9 @@ package struct HolderRepair: Sendable {
     package var lost: Set<PeerID> = []
 
     package init(own: PeerID, live: [PeerID], inService: [PeerID]) {
-        (self.own, self.live, self.inService) = (own, live, inService)
+        self.own = own
+        self.live = live
+        self.inService = inService
     }
 
     /// Whether this node should choose the holders again, provided that it has the blobs.

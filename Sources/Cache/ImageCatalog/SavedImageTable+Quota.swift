@@ -170,7 +170,10 @@ extension SavedImageTable {
         private var references: [Digest: Int] = [:]
 
         init(scope: CacheScope, limit: Int64, share: Double = 1, members: Set<CacheScope>? = nil) {
-            (self.scope, self.limit, fraction, self.members) = (scope, limit, share, members)
+            self.scope = scope
+            self.limit = limit
+            fraction = share
+            self.members = members
         }
 
         func contains(_ other: CacheScope) -> Bool { members?.contains(other) ?? scope.contains(other) }

@@ -169,7 +169,8 @@ package struct SavedImageTable: Sendable {
 
         init?(_ image: SavedImage) {
             guard let tag = image.tag else { return nil }
-            (scope, name) = (image.scope, tag)
+            scope = image.scope
+            name = tag
         }
     }
 }

@@ -109,7 +109,8 @@ package struct RequestDescription: Sendable, Hashable, Codable {
         let all = request.args ?? [:]
         let kept = all.filter { !$0.key.hasPrefix("build-arg:") && !$0.key.hasPrefix("label:") }
         request.args = kept.isEmpty ? nil : kept
-        (request.secrets, request.ssh) = (nil, nil)
+        request.secrets = nil
+        request.ssh = nil
         var isReduced = kept.count < all.count
         for (name, var input) in request.inputs ?? [:] {
             if input.reduce() { isReduced = true }

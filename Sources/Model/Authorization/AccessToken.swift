@@ -47,7 +47,9 @@ package struct AccessToken: Sendable, Hashable {
                 description: "--repository: \"\(ClientIdentity.escaped(invalid))\" must be a name without a host or "
                     + "a tag, such as team/app")
         }
-        (name, self.scope, self.repositories) = (client.name, scope, repositories)
+        name = client.name
+        self.scope = scope
+        self.repositories = repositories
         expiry = min(now + seconds, client.expiry)
     }
 

@@ -15,7 +15,9 @@ package struct RevokedIdentity: ReplicatedEntry, Hashable, Decodable {
     package let isRevoked: Bool
 
     package init(name: String, generation: UInt32, isRevoked: Bool) {
-        (self.name, self.generation, self.isRevoked) = (name, generation, isRevoked)
+        self.name = name
+        self.generation = generation
+        self.isRevoked = isRevoked
     }
 
     package init(decoding bytes: [UInt8]) throws {

@@ -56,7 +56,8 @@ package struct ScopeRule: Sendable, Hashable, CustomStringConvertible {
         guard parts.count == 2, !parts[0].isEmpty, let scope = CacheScope(parts[0] == "/" ? "" : parts[0]),
             let pattern = CertificatePattern(parts[1])
         else { return nil }
-        (self.scope, self.pattern) = (scope, pattern)
+        self.scope = scope
+        self.pattern = pattern
     }
 
     package var description: String { "\(scope):\(pattern)" }

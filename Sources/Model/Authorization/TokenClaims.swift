@@ -29,7 +29,10 @@ package struct TokenClaims: Sendable {
         guard let keyType = Self.keyTypes[algorithm] else {
             throw .denied("the token has the algorithm \(ClientIdentity.escaped(algorithm)); use RS256 or ES256")
         }
-        (self.keyType, self.issuer, self.expiry, self.start) = (keyType, issuer, expiry, start)
+        self.keyType = keyType
+        self.issuer = issuer
+        self.expiry = expiry
+        self.start = start
         keyID = header["kid"]?.string ?? ""
         audiences = payload["aud"].map { ($0.elements ?? [$0]).compactMap(\.string) } ?? []
         add(payload)

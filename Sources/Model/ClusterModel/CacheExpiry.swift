@@ -10,7 +10,8 @@ package struct CacheExpiry: Hashable, Sendable {
     /// Nil unless both are positive.
     package init?(ttl: Int64, started: Int64) {
         guard ttl > 0, started > 0 else { return nil }
-        (self.ttl, self.started) = (ttl, started)
+        self.ttl = ttl
+        self.started = started
     }
 
     /// Applies the shortest of the positive `ttls`; nil if there is none.

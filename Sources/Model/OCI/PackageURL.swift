@@ -19,13 +19,15 @@ package struct PackageURL: Hashable, Sendable, CustomStringConvertible {
     /// An image from a client's OCI layout starts with `pkg:oci`.
     package init(of reference: Reference, platform: Platform? = nil, isLayout: Bool = false, file: File? = nil) {
         var plain = reference
-        (plain.tag, plain.digest) = (nil, nil)
+        plain.tag = nil
+        plain.digest = nil
         let name = plain.familiar.split(separator: "/").map { PercentEncoding.encode($0) }.joined(separator: "/")
         let tag = reference.tag ?? (reference.digest == nil ? "latest" : nil)
         var qualifiers: [(String, String)] = []
         if let digest = reference.digest { qualifiers.append(("digest", digest.description)) }
         if var platform {
-            (platform.osVersion, platform.osFeatures) = (nil, nil)
+            platform.osVersion = nil
+            platform.osFeatures = nil
             qualifiers.append(("platform", platform.description))
         }
         switch file {

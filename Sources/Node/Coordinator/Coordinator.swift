@@ -31,8 +31,11 @@ package struct Coordinator: Sendable {
             platforms: [Platform], hasClusterKey: Bool, provenanceFields: CustomProvenanceFields,
             frontends: FrontendRestrictions, scopes: ScopePolicies
         ) {
-            (self.platforms, self.hasClusterKey, self.provenanceFields) = (platforms, hasClusterKey, provenanceFields)
-            (self.frontends, self.scopes) = (frontends, scopes)
+            self.platforms = platforms
+            self.hasClusterKey = hasClusterKey
+            self.provenanceFields = provenanceFields
+            self.frontends = frontends
+            self.scopes = scopes
         }
     }
 
@@ -59,9 +62,18 @@ package struct Coordinator: Sendable {
         exports: PeerExportService, metadata: SourceMetadata, savedImages: SavedImageClient, containers: ContainerHost,
         blobs: ContentStore, disk: GarbageCollector, shares: NodeShares, logger: Logger
     ) {
-        (self.settings, self.dialer, self.solver, self.fetcher) = (settings, dialer, solver, fetcher)
-        (self.exports, self.metadata, self.savedImages, self.containers) = (exports, metadata, savedImages, containers)
-        (self.blobs, self.disk, self.shares, self.logger) = (blobs, disk, shares, logger)
+        self.settings = settings
+        self.dialer = dialer
+        self.solver = solver
+        self.fetcher = fetcher
+        self.exports = exports
+        self.metadata = metadata
+        self.savedImages = savedImages
+        self.containers = containers
+        self.blobs = blobs
+        self.disk = disk
+        self.shares = shares
+        self.logger = logger
     }
 }
 

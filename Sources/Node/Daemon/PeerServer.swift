@@ -19,7 +19,10 @@ struct PeerServer: Sendable {
     init(
         _ components: [any NodeComponent], drain: DrainTracker, cluster: ClusterShell, spans: SpanQueue?, logger: Logger
     ) {
-        (self.drain, self.cluster, self.spans, self.logger) = (drain, cluster, spans, logger)
+        self.drain = drain
+        self.cluster = cluster
+        self.spans = spans
+        self.logger = logger
         for component in components { component.register(in: &services) }
     }
 

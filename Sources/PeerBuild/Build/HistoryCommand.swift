@@ -24,7 +24,10 @@ struct HistoryCommand: ParsableCommand {
         at connection: NodeConnection, reference: String = "", filters: [String] = [], limit: Int32
     ) async throws -> [Record] {
         let request = Moby_Buildkit_V1_BuildHistoryRequest.with {
-            ($0.ref, $0.filter, $0.limit, $0.earlyExit) = (reference, filters, limit, true)
+            $0.ref = reference
+            $0.filter = filters
+            $0.limit = limit
+            $0.earlyExit = true
         }
         return try await connection.call("history", timeout: timeout) { connection, options in
             try await connection.control.listenBuildHistory(request, options: options) { response in

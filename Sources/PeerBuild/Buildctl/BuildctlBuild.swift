@@ -114,7 +114,8 @@ extension BuildPlan {
         request.exporters = try OutputFlags(buildctl: options.output).exporters
         try checkOutputs()
         if !options.metadataFile.isEmpty { try OutputPath.checkFile(options.metadataFile, flag: "--metadata-file") }
-        (request.entitlements, request.usesProxyNetwork) = (options.allow, options.proxyNetwork)
+        request.entitlements = options.allow
+        request.usesProxyNetwork = options.proxyNetwork
         try checkEntitlements()
         if !options.sourcePolicyFile.isEmpty { try addSourcePolicy(at: options.sourcePolicyFile) }
         if !options.registryAuthTlscontext.isEmpty {

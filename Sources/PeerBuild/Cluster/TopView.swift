@@ -37,7 +37,8 @@ struct TopView {
             let words = String(decoding: line, as: UTF8.self).split(separator: " ").map(String.init)
             guard words.count == 3 else { continue }
             if words[2] == "now" {
-                (now, isRoundOver) = (Int64(words[1]) ?? now, true)
+                now = Int64(words[1]) ?? now
+                isRoundOver = true
             } else {
                 source = words[1]
                 if words[2] != "more" { sources[source] = nil }

@@ -155,7 +155,8 @@ struct CIJob: Sendable {
             process = parent
         }
         guard let status = Self.status(of: process) else { return nil }
-        (self.process, startTime) = (process, status.startTime)
+        self.process = process
+        startTime = status.startTime
     }
 
     var hasEnded: Bool { Self.status(of: process)?.startTime != startTime }

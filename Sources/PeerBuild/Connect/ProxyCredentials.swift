@@ -46,7 +46,8 @@ struct ProxyCredentials: Sendable {
         }
         try flags.validate()
         if !files.isEmpty { try CertCommand.write(files, to: directory) }
-        (self.directory, tls) = (directory, flags.tls)
+        self.directory = directory
+        tls = flags.tls
     }
 
     func remove() { try? FileManager.default.removeItem(atPath: directory) }

@@ -98,6 +98,7 @@ extension Peerbuild_V1_IssueTokenRequest {
             throw CommandError(usage: "--ttl: \"\(ttl)\" must be a duration, such as 10m or 8h")
         }
         self.init()
-        (self.scope, ttlSeconds) = (scope ?? "", lifetime.components.seconds)
+        self.scope = scope ?? ""
+        ttlSeconds = lifetime.components.seconds
     }
 }

@@ -34,7 +34,8 @@ struct CertificateWatcher: Sendable {
                 if texts.count == 3 {
                     try https?.replaceCertificates(authority: texts[0], certificate: texts[1], key: texts[2])
                 }
-                (loaded, reported) = (current, nil)
+                loaded = current
+                reported = nil
                 logger.notice("reloaded the TLS certificates")
             } catch {
                 guard current != reported else { continue }

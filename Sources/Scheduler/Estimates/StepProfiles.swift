@@ -42,13 +42,15 @@ package struct StepProfile: Hashable, Sendable {
         let lowest = memoryBytesMin > 0 ? memoryBytesMin : usage.peakBytes
         memoryBytesMin = min(usage.peakBytes, lowest + (usage.peakBytes - lowest) / Self.riseDivisor)
         let earlier = isMemoryGuessed ? 0 : memoryBytes - (memoryBytes - usage.peakBytes) / Self.decayDivisor
-        (memoryBytes, isMemoryGuessed) = (max(usage.peakBytes, min(earlier, usage.availableBytes ?? .max)), false)
+        memoryBytes = max(usage.peakBytes, min(earlier, usage.availableBytes ?? .max))
+        isMemoryGuessed = false
     }
 
     /// Adds a run that was killed, which shows only a lower bound.
     package mutating func add(_ kill: OOMKill) {
         guard memoryBytes <= kill.availableBytes else { return }
-        (memoryBytes, isMemoryGuessed) = (StepUsage.clamped(bytes: 2 * kill.availableBytes), true)
+        memoryBytes = StepUsage.clamped(bytes: 2 * kill.availableBytes)
+        isMemoryGuessed = true
     }
 }
 
@@ -154,7 +156,8 @@ package struct StepProfiles: Sendable {
         let readable = scope.readable.compactMap { tables[$0] }
         if let own = readable.compactMap({ $0.profiles[name.exact] }).first { return own }
         guard var similar = readable.compactMap({ $0.profiles[name.similar] }).first else { return nil }
-        (similar.isMemoryGuessed, similar.cpus) = (true, nil)
+        similar.isMemoryGuessed = true
+        similar.cpus = nil
         return similar
     }
 

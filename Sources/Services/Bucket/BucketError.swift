@@ -20,7 +20,9 @@ package struct BucketError: Error, Hashable, CustomStringConvertible {
     package var description: String { "\(cause); \(remedy)" }
 
     init(_ condition: Condition, _ cause: String, remedy: String) {
-        (self.condition, self.cause, self.remedy) = (condition, cause, remedy)
+        self.condition = condition
+        self.cause = cause
+        self.remedy = remedy
     }
 
     /// Explains the failure of a request.

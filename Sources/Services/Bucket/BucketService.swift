@@ -42,7 +42,10 @@ package final class BucketService: NodeComponent {
         integrity: StoreIntegrity, cluster: any ClusterMembership, drainTimeout: Duration, jobs: TaskRegistry
     ) {
         shareOfDrain = drainTimeout > .zero ? drainTimeout / 2 : client.settings.exitTimeout
-        (self.client, self.sources, self.cluster, self.jobs) = (client, sources, cluster, jobs)
+        self.client = client
+        self.sources = sources
+        self.cluster = cluster
+        self.jobs = jobs
         uploader = BucketUploader(client, sources: sources, stores: stores, integrity: integrity)
         collector = BucketCollector(client: client, sources: sources, scopes: scopes)
     }

@@ -33,7 +33,10 @@ final class BucketUploader: Sendable {
     let wasPartial = Atomic(false)
 
     init(_ client: BucketClient, sources: [any BucketSource], stores: NodeStores, integrity: StoreIntegrity) {
-        (self.client, self.sources, self.stores, self.integrity) = (client, sources, stores, integrity)
+        self.client = client
+        self.sources = sources
+        self.stores = stores
+        self.integrity = integrity
     }
 
     /// Runs one round; returns false if something has to wait for a running step or for another node's upload.
@@ -197,7 +200,8 @@ final class BucketUploader: Sendable {
                 continue
             }
             let readers = item.contents.flatMap { view[$0] }.map(\.access)
-            (item.access, item.contents) = (readers.min { $0.level.rawValue < $1.level.rawValue } ?? item.access, [])
+            item.access = readers.min { $0.level.rawValue < $1.level.rawValue } ?? item.access
+            item.contents = []
             if let known = view[item.key].first(where: { $0.version == item.version }) { item.access = known.access }
             groups.append([item])
         }

@@ -33,7 +33,8 @@ final class ObjectStore: Sendable {
         limits.retryTimeout = .seconds(2)
         var client = S3Client(options, limits: limits, environment: environment)
         client.willSend = { [counters] in counters.add("requests." + $0) }
-        (self.client, self.prefix) = (client, prefix)
+        self.client = client
+        self.prefix = prefix
     }
 
     /// Lists the objects whose names start with `start`, without that part.

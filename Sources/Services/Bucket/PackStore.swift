@@ -31,7 +31,9 @@ final class PackStore: Sendable {
     private let tables = Mutex<[(pack: Pack, table: PackTable)]>([])
 
     init(objects: ObjectStore, fingerprint: String, snapshots: SnapshotStore) {
-        (self.objects, self.snapshots, self.fingerprint) = (objects, snapshots, fingerprint)
+        self.objects = objects
+        self.snapshots = snapshots
+        self.fingerprint = fingerprint
     }
 
     /// The start of the names of all its objects.

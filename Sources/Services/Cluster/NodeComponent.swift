@@ -75,6 +75,9 @@ package struct DrainRemainder: Sendable {
     package var summary: String?
 
     package init(_ count: Int, _ noun: String, lastError: String? = nil, summary: String? = nil) {
-        (self.count, self.noun, self.lastError, self.summary) = (count, noun, lastError, summary)
+        self.count = count
+        self.noun = noun
+        self.lastError = lastError
+        self.summary = summary
     }
 }

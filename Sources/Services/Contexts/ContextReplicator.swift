@@ -270,7 +270,8 @@ package final class ContextReplicator: NodeComponent {
         if let layer = replica(of: directory) { response.replica = PeerMessage.layer(layer) }
         if request.hasSynced { record((try PeerMessage.layer(request.synced), peer), of: directory) }
         if let sync = state.withLock({ $0.syncs[directory]?.sync }) {
-            (response.synced, response.holder) = (PeerMessage.layer(sync.layer), sync.holder.rawValue)
+            response.synced = PeerMessage.layer(sync.layer)
+            response.holder = sync.holder.rawValue
         }
         // The coordinator does not wait for the pull.
         try await stream.send(response)

@@ -33,7 +33,9 @@ final class ContextTransfer: DirectorySink {
     private let state = Mutex(State())
 
     init(to staged: StagedLayer, isKeyless: Bool, search: @escaping Search) {
-        (self.staged, self.isKeyless, self.search) = (staged, isKeyless, search)
+        self.staged = staged
+        self.isKeyless = isKeyless
+        self.search = search
     }
 
     func receive(_ listed: [ListedEntry]) async throws {

@@ -66,7 +66,9 @@ package actor LocalSources {
             _ request: DirectoryRequest, hint: String, _ session: any ClientSession, _ scope: CacheScope,
             held: LayerPins
         ) {
-            (self.scope, self.held, isKeyless) = (scope, held, session.sharedKey.isEmpty)
+            self.scope = scope
+            self.held = held
+            isKeyless = session.sharedKey.isEmpty
             // Clients that list digests do not depend on the order of syncs, so they do not report theirs.
             listsDigests = session.serves(DirectoryRequest.digestsMethod)
             source = scope.storageKey(

@@ -32,7 +32,8 @@ final class LocalItems: Sendable {
     private let tables = Mutex<(count: UInt64, current: ItemTable?)>((0, nil))
 
     init(node: any DashboardSource, builds: DashboardBuilds, jobs: TaskRegistry) {
-        (self.node, self.builds) = (node, builds)
+        self.node = node
+        self.builds = builds
         subscribers = SubscriberCount(jobs: jobs)
     }
 

@@ -29,7 +29,9 @@ package struct BuildTimeline: Sendable, Hashable {
         package var cached = 0
 
         package init(reference: String, name: String, started: Int64) {
-            (self.reference, self.name, self.started) = (reference, name, started)
+            self.reference = reference
+            self.name = name
+            self.started = started
         }
 
         /// The summary's line, with the key `b/REFERENCE`.

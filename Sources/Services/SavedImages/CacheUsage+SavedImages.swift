@@ -27,7 +27,8 @@ extension [CacheUsage] {
                 size: blobs.reduce(0) { $0 + $1.size }, created: blobs.map(\.created).min() ?? 0)
             usage.text = "saved images of " + key.repositories.sorted().joined(separator: ", ")
             usage.lastUsed = blobs.compactMap(\.lastUsed).max()
-            (usage.owner, usage.isInUse) = (key.owner, true)
+            usage.owner = key.owner
+            usage.isInUse = true
             return usage
         }
         return others + folded.sorted { $0.id < $1.id }

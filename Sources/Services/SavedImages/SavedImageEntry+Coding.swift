@@ -30,8 +30,10 @@ extension PeerMessage {
 
     package static func savedImage(_ entry: SavedImageEntry) -> Peerbuild_Peer_V1_SavedImage {
         var message = savedImage(entry.image)
-        (message.stamp, message.writer) = (entry.stamp, entry.writer.rawValue)
-        (message.removed, message.generation) = (entry.isRemoved, entry.generation)
+        message.stamp = entry.stamp
+        message.writer = entry.writer.rawValue
+        message.removed = entry.isRemoved
+        message.generation = entry.generation
         return message
     }
 
@@ -42,9 +44,12 @@ extension PeerMessage {
         message.blobs = image.blobs.map { blob in
             .with { ($0.mediaType, $0.digest, $0.size) = (blob.mediaType, Data(blob.digest.bytes), blob.size) }
         }
-        (message.build, message.secret) = (image.build, image.isSecret)
-        (message.privateImages, message.hasAccessMark_p) = (image.privateImages.map(\.description), true)
-        (message.created, message.expires) = (image.created, image.expires)
+        message.build = image.build
+        message.secret = image.isSecret
+        message.privateImages = image.privateImages.map(\.description)
+        message.hasAccessMark_p = true
+        message.created = image.created
+        message.expires = image.expires
         (message.client, message.origins) = (image.client, Data(image.origins))
         message.holders = image.holders.map(\.rawValue)
         return message

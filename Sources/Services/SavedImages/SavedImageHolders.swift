@@ -43,8 +43,14 @@ actor SavedImageHolders {
         store: SavedImageStore, cluster: any ClusterMembership, blobs: ContentStore, fetcher: LayerFetcher,
         disk: GarbageCollector, bytesMax: Int64, repairDelay: Duration, logger: Logger
     ) {
-        (self.store, self.cluster, self.blobs, self.fetcher) = (store, cluster, blobs, fetcher)
-        (self.disk, self.bytesMax, self.repairDelay, self.logger) = (disk, bytesMax, repairDelay, logger)
+        self.store = store
+        self.cluster = cluster
+        self.blobs = blobs
+        self.fetcher = fetcher
+        self.disk = disk
+        self.bytesMax = bytesMax
+        self.repairDelay = repairDelay
+        self.logger = logger
     }
 
     /// The current members, none of which counts as lost.

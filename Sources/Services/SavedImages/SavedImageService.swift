@@ -52,8 +52,12 @@ package final class SavedImageService: NodeComponent {
         maps: ReplicatedMaps, fetcher: LayerFetcher, disk: GarbageCollector,
         invalidations: Invalidations, logger: Logger
     ) throws {
-        (self.settings, self.scopes, self.logger) = (settings, scopes, logger)
-        (self.invalidations, bucket, blobs) = (invalidations, fetcher.bucket, stores.blobs)
+        self.settings = settings
+        self.scopes = scopes
+        self.logger = logger
+        self.invalidations = invalidations
+        bucket = fetcher.bucket
+        blobs = stores.blobs
         selfID = cluster.selfID
         quota = settings.quota(forCacheOf: disk.capacity)
         store = try SavedImageStore(maps: maps, selfID: selfID, blobs: stores.blobs, logger: logger)

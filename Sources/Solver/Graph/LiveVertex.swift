@@ -147,10 +147,17 @@ struct LiveVertex: Sendable {
 
     /// Takes over what is known about a vertex, whatever its result.
     mutating func inherit(from other: LiveVertex) {
-        (excluded, refusals, failedHolders) = (other.excluded, other.refusals, other.failedHolders)
-        (resultVersion, resultsLost, mountRepairs) = (other.resultVersion, other.resultsLost, other.mountRepairs)
-        (ignoresRemoteCache, skipsOptionalDevices) = (other.ignoresRemoteCache, other.skipsOptionalDevices)
-        (isSecret, isRead, hasReader) = (other.isSecret, other.isRead, other.hasReader)
+        excluded = other.excluded
+        refusals = other.refusals
+        failedHolders = other.failedHolders
+        resultVersion = other.resultVersion
+        resultsLost = other.resultsLost
+        mountRepairs = other.mountRepairs
+        ignoresRemoteCache = other.ignoresRemoteCache
+        skipsOptionalDevices = other.skipsOptionalDevices
+        isSecret = other.isSecret
+        isRead = other.isRead
+        hasReader = other.hasReader
         deliveredTo = other.deliveredTo.filter(builds.contains)
     }
 
@@ -159,7 +166,9 @@ struct LiveVertex: Sendable {
     /// The vertex is neither loaded nor run before one of those misses.
     mutating func postponeSpeculation() {
         guard isSpeculative else { return }
-        (isSpeculative, isResultWanted, isKeyWanted) = (false, false, true)
+        isSpeculative = false
+        isResultWanted = false
+        isKeyWanted = true
     }
 
     var dependsOnContent: Bool {

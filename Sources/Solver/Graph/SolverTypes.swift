@@ -153,10 +153,19 @@ package struct Assignment: Hashable, Sendable {
         excluded: [PeerID], rest: [VertexID], secondaryInputs: [Input], ignoresCache: Bool,
         requiresOptionalDevices: Bool, lineage: Lineage = Lineage(), reads: Lineage = Lineage()
     ) {
-        (self.vertex, self.segment, self.key, self.aliases, self.inputs) = (vertex, segment, key, aliases, inputs)
-        (self.node, self.excluded, self.rest, self.secondaryInputs) = (node, excluded, rest, secondaryInputs)
-        (self.ignoresCache, self.requiresOptionalDevices) = (ignoresCache, requiresOptionalDevices)
-        (self.lineage, self.reads) = (lineage, reads)
+        self.vertex = vertex
+        self.segment = segment
+        self.key = key
+        self.aliases = aliases
+        self.inputs = inputs
+        self.node = node
+        self.excluded = excluded
+        self.rest = rest
+        self.secondaryInputs = secondaryInputs
+        self.ignoresCache = ignoresCache
+        self.requiresOptionalDevices = requiresOptionalDevices
+        self.lineage = lineage
+        self.reads = reads
     }
 
     /// An input snapshot that the executor needs, with its holders.

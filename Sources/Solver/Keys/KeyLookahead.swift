@@ -26,7 +26,9 @@ package struct KeyLookahead: Hashable, Sendable {
         package var isLookedUp: Bool
 
         package init(identity: [UInt8], inputs: [Input], isLookedUp: Bool) {
-            (self.identity, self.inputs, self.isLookedUp) = (identity, inputs, isLookedUp)
+            self.identity = identity
+            self.inputs = inputs
+            self.isLookedUp = isLookedUp
         }
     }
 

@@ -74,7 +74,8 @@ struct GitCLI: Sendable {
         var limits: SupervisedProgram.Limits
 
         private init(_ action: String, _ remote: GitRemote, timeout: Duration, idleTimeout: Duration) {
-            (self.action, self.remote) = (action, remote)
+            self.action = action
+            self.remote = remote
             limits = .init(timeout: timeout, idleTimeout: idleTimeout, outputBytesMax: 8 << 20)
         }
 

@@ -59,7 +59,8 @@ package final class BlobLease: Sendable {
     private let number: UInt64
 
     fileprivate init(_ store: ContentStore, scope: String) {
-        (self.store, self.scope) = (store, scope)
+        self.store = store
+        self.scope = scope
         number = store.leases.withLock { $0.begin(in: scope) }
     }
 

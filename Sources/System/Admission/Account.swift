@@ -25,7 +25,8 @@ package struct Account: Hashable, Sendable {
         let group = team.isEmpty ? "the root scope" : "scope \(team)"
         let names = client.isEmpty ? (team.isEmpty ? [] : [group]) : [group, "client \"\(client)\" of \(group)"]
         levels = names.map { Level(name: $0, reservedEighths: 1) }
-        (tenant, isUntrusted) = (team, false)
+        tenant = team
+        isUntrusted = false
     }
 
     /// The account of an outermost untrusted scope, given by the names in its path.

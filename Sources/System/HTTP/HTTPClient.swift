@@ -14,7 +14,8 @@ package final class HTTPClient: Sendable {
 
     /// Starts the client's thread.
     package init(limits: HTTPLimits = HTTPLimits(), environment: HTTPEnvironment = .process) {
-        (self.limits, self.environment) = (limits, environment)
+        self.limits = limits
+        self.environment = environment
         thread = CurlThread(limits: limits, environment: environment)
     }
 

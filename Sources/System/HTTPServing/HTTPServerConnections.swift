@@ -31,7 +31,8 @@ final class HTTPServerConnections: Sendable {
     private let state = Mutex(State())
 
     init(_ limits: HTTPServerLimits) {
-        (limit, idleTimeoutSeconds) = (limits.connectionsMax, limits.idleTimeoutSeconds)
+        limit = limits.connectionsMax
+        idleTimeoutSeconds = limits.idleTimeoutSeconds
     }
 
     /// The idle timeout for libmicrohttpd, which is late enough that `closeIdle` comes first.

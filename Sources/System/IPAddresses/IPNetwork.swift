@@ -13,7 +13,8 @@ package struct IPNetwork: Sendable, Hashable {
         guard let address = IPAddress(String(parts[0])) else { return nil }
         let bits = address.bytes.count * 8
         guard let length = parts.count == 2 ? Int(parts[1]) : bits, (0...bits).contains(length) else { return nil }
-        (self.address, prefixLength) = (address, length)
+        self.address = address
+        prefixLength = length
     }
 
     package func contains(_ other: IPAddress) -> Bool {

@@ -25,7 +25,9 @@ package enum SupervisedProgram {
         package var cgroup: FileDescriptor?
 
         package init(bytes: Int64, taskFiles: [String]? = nil, cgroup: FileDescriptor? = nil) {
-            (self.bytes, self.taskFiles, self.cgroup) = (bytes, taskFiles, cgroup)
+            self.bytes = bytes
+            self.taskFiles = taskFiles
+            self.cgroup = cgroup
         }
     }
 

@@ -53,7 +53,8 @@ package struct DetachedSignature: Sendable, Hashable {
         for line in text.split(omittingEmptySubsequences: false, whereSeparator: \.isNewline) {
             let line = line.trimmingCharacters(in: .whitespaces)
             if line.hasPrefix("-----BEGIN PGP ") {
-                (body, isHead) = ("", true)
+                body = ""
+                isHead = true
             } else if line.hasPrefix("-----END PGP ") || line.hasPrefix("=") && !isHead {
                 bytes += body.flatMap { Data(base64Encoded: $0) } ?? Data()
                 body = nil

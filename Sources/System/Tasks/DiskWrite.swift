@@ -28,7 +28,8 @@ package struct DiskShareError: Error, Hashable, CustomStringConvertible {
     package let description: String
 
     package init(limitBytes: Int64, description: String) {
-        (self.limitBytes, self.description) = (limitBytes, description)
+        self.limitBytes = limitBytes
+        self.description = description
     }
 }
 

@@ -66,7 +66,8 @@ package struct PatchSearch: ~Copyable {
         for position in stride(from: 0, through: baseBytes - 8, by: Self.baseStride) {
             far.insert(position, Self.farHash(start + position))
         }
-        (last, shift) = (1, baseBytes)
+        last = 1
+        shift = baseBytes
         for block in stride(from: baseBytes, to: bytes.count, by: Self.blockBytes) {
             search(block..<min(bytes.count, block + Self.blockBytes), of: start, baseBytes, found)
         }
@@ -92,7 +93,8 @@ package struct PatchSearch: ~Copyable {
             found(Match(literals: start - done, length: end - start, distance: distance))
             last = distance
             if end - start >= Self.shiftBytesMin, start - distance < baseBytes { shift = distance }
-            (done, position) = (end, end)
+            done = end
+            position = end
             guard end < block.upperBound - Self.marginBytes else { break }
             near.insert(end - 2, Self.nearHash(bytes + end - 2))
             far.insert(start, Self.farHash(bytes + start))

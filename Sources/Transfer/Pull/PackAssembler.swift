@@ -47,7 +47,8 @@ package struct PackAssembler: Sendable {
                 1...TransferMessage.packBytesMax ~= size, "pack \(pack.request) was asked for with \(size) bytes")
             guard pack.plainBytes == size, pack.encodedBytes <= size, pack.coding == .zstd || pack.encodedBytes == size
             else { throw .malformedMessage("a pack of \(pack.plainBytes) bytes instead of \(size)") }
-            (parts, count) = ([pack.bytes], pack.bytes.count)
+            parts = [pack.bytes]
+            count = pack.bytes.count
             open = pack
         case (.part(let more), .some):
             guard !more.isEmpty else { throw .malformedMessage("an empty part of a pack") }

@@ -116,7 +116,8 @@ package struct PullPlan: Sendable {
             let opensRange = ranges.last?.upperBound != ordinal
             if bytes > 0, bytes + next > target || opensRange && ranges.count == TransferMessage.rangesMax {
                 requests.append(Request(number: requests.count, ranges: ranges, bytes: bytes))
-                (ranges, bytes) = ([], 0)
+                ranges = []
+                bytes = 0
             }
             ranges.append(ordinal: ordinal)
             bytes += next

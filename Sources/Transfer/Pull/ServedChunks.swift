@@ -57,7 +57,8 @@ package struct ServedChunks: Sendable {
             start += lengths[next..<range.lowerBound].reduce(0, +)
             let end = start + lengths[range].reduce(0, +)
             extents.append(start..<end)
-            (next, start) = (range.upperBound, end)
+            next = range.upperBound
+            start = end
         }
         guard !extents.isEmpty else { throw .malformedMessage("an empty want list") }
         return extents

@@ -22,7 +22,8 @@ package struct StallDetector: Sendable {
         precondition(
             limits.idleTimeout > .zero && limits.rateInterval > .zero, "transfer timeouts must be positive: \(limits)")
         self.limits = limits
-        (lastProgress, periodStart) = (now, now)
+        lastProgress = now
+        periodStart = now
     }
 
     package mutating func record(_ progress: Progress, at now: MonotonicInstant) {
@@ -42,7 +43,8 @@ package struct StallDetector: Sendable {
         if now - lastProgress > limits.idleTimeout { return true }
         guard now - periodStart > limits.rateInterval else { return false }
         let isTooSlow = Double(periodBytes) < Double(limits.rateMin) * limits.rateInterval.inSeconds
-        (periodStart, periodBytes) = (now, 0)
+        periodStart = now
+        periodBytes = 0
         return isTooSlow
     }
 

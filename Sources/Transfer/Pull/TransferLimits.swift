@@ -25,7 +25,8 @@ package struct TransferLimits: Sendable, Hashable {
     /// The limits that a holder applies to a puller: only the idle timeout, without a minimum rate.
     package var whileServing: TransferLimits {
         var limits = self
-        (limits.idleTimeout, limits.rateMin) = (servingIdleTimeout, 0)
+        limits.idleTimeout = servingIdleTimeout
+        limits.rateMin = 0
         return limits
     }
 }

@@ -41,7 +41,8 @@ package struct MapReplication: Sendable {
 
         /// `bootIDs` are those of the members, in the same order.
         package init(members: [PeerID], bootIDs: [UInt64], hasEntries: Bool) {
-            (self.members, self.hasEntries) = (members, hasEntries)
+            self.members = members
+            self.hasEntries = hasEntries
             witnesses = Quorums.witnesses(among: members, bootIDs: bootIDs)
         }
 
@@ -194,7 +195,8 @@ package struct MapReplication: Sendable {
             due.insert(peer)
             return markCurrent(if: hasCompared && comparing.isEmpty) + wake(at: now)
         case .woke:
-            (isWaking, lastRound) = (false, now)
+            isWaking = false
+            lastRound = now
             return round(view(), at: now)
         case .intervalElapsed:
             let view = view()

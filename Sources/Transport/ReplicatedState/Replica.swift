@@ -131,7 +131,8 @@ package struct Replica<Entry: ReplicatedEntry>: ReplicaContents {
     package mutating func takeWrite() -> MapFile.Write? {
         guard !unwritten.isEmpty || hasFailedWrite else { return nil }
         let records = unwritten
-        (unwritten, hasFailedWrite) = ([], false)
+        unwritten = []
+        hasFailedWrite = false
         if appends, let stored = recordCount, stored + records.count <= 2 * count + Self.spareRecords {
             recordCount = stored + records.count
             return .append(MapFile.encoded(records))

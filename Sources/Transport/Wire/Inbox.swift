@@ -38,7 +38,8 @@ package actor Inbox<Element: Sendable> {
 
     /// Drops the unread elements, and ends all waits.
     func finish() {
-        (isFinished, elements) = (true, [])
+        isFinished = true
+        elements = []
         wakeReaders()
     }
 

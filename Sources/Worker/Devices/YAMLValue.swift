@@ -86,7 +86,8 @@ private struct YAMLReader {
             try count(size: scalar.length, depth: depth)
             let text = String(decoding: UnsafeBufferPointer(start: scalar.value, count: scalar.length), as: UTF8.self)
             let isNull = scalar.plain_implicit == 1 && ["", "~", "null", "Null", "NULL"].contains(text)
-            (value, anchor) = (isNull ? .null : .text(text), scalar.anchor)
+            value = isNull ? .null : .text(text)
+            anchor = scalar.anchor
         case YAML_SEQUENCE_START_EVENT:
             var items: [YAMLValue] = []
             while let item = try next(depth: depth + 1) { items.append(item) }

@@ -102,7 +102,10 @@ struct TreeCopier {
         _ options: Options, from snapshots: SnapshotStore, to tree: RootedTree, placeholders: CopiedContents? = nil,
         quota: WriteQuota? = nil
     ) {
-        (self.options, self.snapshots, self.tree, self.quota) = (options, snapshots, tree, quota)
+        self.options = options
+        self.snapshots = snapshots
+        self.tree = tree
+        self.quota = quota
         (copied, usesPlaceholders) = (placeholders ?? CopiedContents(), placeholders != nil)
     }
 
@@ -124,7 +127,8 @@ struct TreeCopier {
             source, DirectoryEntry(target, in: tree), relative: "", overwritesMetadata: overwritesMetadata,
             isFree: false)
         try copyContents()
-        (links, searched) = ([:], [:])
+        links = [:]
+        searched = [:]
         guard let entries = plan.take()?.entries else { return }
         try quota?.charge(entries.reduce(0) { $0 + Self.cost(of: $1.kind) }, for: target.text)
         copied.entries = entries

@@ -31,7 +31,8 @@ final class CgroupLimiter: Sendable {
     init(_ configuration: ContainerExecutorConfiguration) {
         parent = Cgroup(path: configuration.cgroupParent)
         untrusted = Cgroup(path: configuration.cgroup.untrusted)
-        (configured, warn) = (configuration.limits, configuration.warn)
+        configured = configuration.limits
+        warn = configuration.warn
         limits = CgroupLimits(
             configuration.limits, parent: parent, isUnified: Cgroup.isUnified, content: FileDescriptor.text(at:))
     }

@@ -33,7 +33,10 @@ final class BuildMigration: Sendable {
         coordinator: NodeConnection, addresses: [APIAddress], tls: NodeConnection.TLS?,
         references: @escaping @Sendable () async -> [String]?
     ) {
-        (self.coordinator, self.addresses, self.tls, self.references) = (coordinator, addresses, tls, references)
+        self.coordinator = coordinator
+        self.addresses = addresses
+        self.tls = tls
+        self.references = references
     }
 
     private var options: CallOptions { NodeConnection.options(timeout: Self.responseTimeout) }

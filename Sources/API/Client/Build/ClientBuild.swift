@@ -225,7 +225,8 @@ package struct ClientBuild: Sendable {
             for source in sources {
                 group.addTask {
                     var message = Moby_Buildkit_V1_Frontend_SolveRequest()
-                    (message.definition, message.evaluate) = (source, true)
+                    message.definition = source
+                    message.evaluate = true
                     _ = try await connection.bridge.solve(message, metadata: metadata, options: NodeConnection.options)
                 }
             }

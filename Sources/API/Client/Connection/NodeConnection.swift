@@ -30,7 +30,8 @@ package struct NodeConnection: Sendable {
 
     static func options(timeout: Duration?) -> CallOptions {
         var options = CallOptions.defaults
-        (options.maxResponseMessageBytes, options.timeout) = (messageBytesMax, timeout)
+        options.maxResponseMessageBytes = messageBytesMax
+        options.timeout = timeout
         return options
     }
 

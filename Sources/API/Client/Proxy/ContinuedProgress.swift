@@ -37,7 +37,8 @@ struct ContinuedProgress {
             }
             // Clients take another start for another run, and would wait for the end of the first.
             if interrupted.contains(vertex.digest), let first = running[vertex.digest] {
-                (vertex.started, vertex.cached) = (first.started, false)
+                vertex.started = first.started
+                vertex.cached = false
             }
             if vertex.hasStarted { running[vertex.digest] = vertex.hasCompleted ? nil : vertex }
             if vertex.hasCompleted, vertex.error.isEmpty { succeeded.insert(vertex.digest) }
@@ -64,7 +65,8 @@ struct ContinuedProgress {
     /// Returns the line about a lost node, unless that of the previous one is still shown.
     mutating func lost(_ cause: String, at now: Date) -> ProgressUpdate? {
         succeededEarlier.formUnion(succeeded)
-        (interrupted, restartedSources) = (Set(running.keys), [:])
+        interrupted = Set(running.keys)
+        restartedSources = [:]
         guard failover == nil else { return nil }
         lossCount += 1
         let line = Vertex.with {

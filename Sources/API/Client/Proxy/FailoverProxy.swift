@@ -24,7 +24,8 @@ package final class FailoverProxy: Sendable {
     /// The files of `tls` are read for each connection to a node, so they can be replaced.
     package init(to addresses: [APIAddress], tls: NodeConnection.TLS?, log: @escaping @Sendable (String) -> Void) {
         self.addresses = Mutex(addresses)
-        (self.tls, self.log) = (tls, log)
+        self.tls = tls
+        self.log = log
     }
 
     /// Whether no client is connected.
@@ -32,7 +33,8 @@ package final class FailoverProxy: Sendable {
 
     static var limits: HTTP2Limits {
         var limits = HTTP2Limits()
-        (limits.windowBytes, limits.cancellationGracePeriod) = (windowBytes, .zero)
+        limits.windowBytes = windowBytes
+        limits.cancellationGracePeriod = .zero
         return limits
     }
 

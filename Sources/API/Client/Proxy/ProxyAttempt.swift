@@ -17,7 +17,9 @@ final class ProxyAttempt: Sendable {
     let end = Promise<String>()
 
     init(on connection: NodeConnection, hasOtherNodes: Bool, migration: BuildMigration) {
-        (self.connection, self.hasOtherNodes, self.migration) = (connection, hasOtherNodes, migration)
+        self.connection = connection
+        self.hasOtherNodes = hasOtherNodes
+        self.migration = migration
     }
 
     /// Runs a call, and tells the failure of the node from that of the call.

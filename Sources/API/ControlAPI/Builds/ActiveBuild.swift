@@ -119,7 +119,8 @@ final class ActiveBuild: Sendable {
         } catch {
             guard let reason = try cancellation.outcome?.get() else { throw error }
             var error = BuildError(reason)
-            (error.isCancelled, error.isCancelledByCommand) = (true, true)
+            error.isCancelled = true
+            error.isCancelledByCommand = true
             throw error
         }
     }

@@ -49,7 +49,9 @@ package struct AttachState: Sendable {
     package mutating func next(_ status: BuildStatus, now: Duration) -> Step {
         switch status {
         case .running(let created) where isCurrent(created) && created != shown:
-            (latest, wasRunning, waitingSince) = (created, true, nil)
+            latest = created
+            wasRunning = true
+            waitingSince = nil
             return .follow(created: created)
         case .ended(let created) where isCurrent(created):
             return .end(showsLog: created != shown)

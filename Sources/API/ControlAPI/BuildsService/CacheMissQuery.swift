@@ -52,7 +52,9 @@ struct CacheMissQuery: Sendable {
             let step = requested.inputs.steps[place]
             let (against, reasons) = comparison.reasons(ofStep: place)
             var message = Peerbuild_V1_WhyResponse.Step()
-            (message.digest, message.name, message.node) = (step.digest, step.name, step.node)
+            message.digest = step.digest
+            message.name = step.name
+            message.node = step.node
             (message.outcome, message.against) = (step.outcome.rawValue, against ?? "")
             message.reasons = reasons.map { reason in
                 .with {

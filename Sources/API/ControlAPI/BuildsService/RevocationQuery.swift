@@ -79,7 +79,8 @@ struct RevocationQuery: Sendable {
         else { return .unchecked(entry.reference) }
         guard revocation.covers(lineage) else { return .unaffected }
         var build = Peerbuild_V1_RevokeResponse.Build()
-        (build.ref, build.created) = (entry.reference, record.createdAt)
+        build.ref = entry.reference
+        build.created = record.createdAt
         for (index, descriptor) in record.result.results.sorted(by: { $0.key < $1.key }) {
             var image = Peerbuild_V1_RevokeResponse.Image()
             image.digest = descriptor.digest

@@ -164,7 +164,9 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         let client = try context.client
         let policy = cluster.policy(of: client)
         return .with {
-            ($0.name, $0.role, $0.scope) = (client.name, client.role.rawValue, client.scope.description)
+            $0.name = client.name
+            $0.role = client.role.rawValue
+            $0.scope = client.scope.description
             if client.expiry != .max { $0.expires = Int64(client.expiry) }
             $0.untrusted = policy.isUntrusted
             if client.role >= .build { $0.limits = policy.limits }

@@ -166,7 +166,8 @@ extension ControlService {
         }
         wanted.cacheExports = request.cache.exports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
         wanted.client = client
-        (wanted.options, wanted.auditDenial) = (OptionCheck(request), viewer.auditDenial)
+        wanted.options = OptionCheck(request)
+        wanted.auditDenial = viewer.auditDenial
         wanted.listing = listing
         wanted.isDryRun = isDryRun
         wanted.usesProxyNetwork = request.proxyNetwork

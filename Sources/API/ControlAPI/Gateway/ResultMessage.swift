@@ -175,7 +175,8 @@ enum AttestationMessage {
                     switch subject {
                     case .exported(let name): ($0.kind, $0.name) = (.self_, name)
                     case .named(let name, let digests):
-                        ($0.kind, $0.name) = (.raw, name)
+                        $0.kind = .raw
+                        $0.name = name
                         $0.digest = digests.sorted { $0.key < $1.key }.map { "\($0.key):\($0.value)" }
                     }
                 }

@@ -61,7 +61,8 @@ struct DashboardHistory: DashboardHistoryReader {
         summary.client = record.exporterResponse[HistoryRecord.identityKey] ?? ""
         (summary.ended, summary.error) = (entry.completed, record.hasError ? record.error.message : nil)
         (summary.total, summary.cached) = (Int(record.numTotalSteps), Int(record.numCachedSteps))
-        (summary.completed, summary.scope) = (Int(record.numCompletedSteps), entry.scope)
+        summary.completed = Int(record.numCompletedSteps)
+        summary.scope = entry.scope
         var line = summary.line
         line.add("measured", object: record.exporterResponse[ReportQuery.measurementsKey])
         return line.bytes + [UInt8(ascii: "\n")]

@@ -116,7 +116,8 @@ enum HistoryRecord {
             bytes = try record.serializedBytes()
         }
         if bytes.count > HistoryEntry.documentBytesMax {
-            (record.frontend, record.exporters) = ("", [])
+            record.frontend = ""
+            record.exporters = []
             bytes = try record.serializedBytes()
         }
         guard bytes.count <= HistoryEntry.documentBytesMax else {

@@ -71,7 +71,8 @@ struct ImagesService: Peerbuild_V1_Images.SimpleServiceProtocol {
         }
         destination.digest = image.root.digest
         var push = ImagePush(image, to: destination, clientScope: try context.client.scope)
-        (push.client, push.isInsecure) = (try context.client.verifiedName, request.insecure)
+        push.client = try context.client.verifiedName
+        push.isInsecure = request.insecure
         if !request.secret.isEmpty { push.credentials = .init(username: request.username, secret: request.secret) }
         if !request.registryToken.isEmpty { push.token = RegistryToken(text: request.registryToken) }
         try audit("pushing", image, to: destination, context)
@@ -132,7 +133,9 @@ struct ImagesService: Peerbuild_V1_Images.SimpleServiceProtocol {
     private func message(_ image: SavedImage) throws -> Peerbuild_V1_Image {
         try .with {
             ($0.scope, $0.repository, $0.tag) = (image.scope.path, image.repository, image.tag ?? "")
-            ($0.digest, $0.mediaType, $0.size) = (image.root.digest.description, image.root.mediaType, image.bytes)
+            $0.digest = image.root.digest.description
+            $0.mediaType = image.root.mediaType
+            $0.size = image.bytes
             ($0.build, $0.secret) = (image.build, !image.isPublic)
             $0.created.seconds = image.created
             $0.expires.seconds = image.expires

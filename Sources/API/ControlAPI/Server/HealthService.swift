@@ -20,7 +20,8 @@ struct HealthService: Grpc_Health_V1_Health.SimpleServiceProtocol {
         isJoining: @escaping @Sendable () -> Bool = { false }
     ) {
         names = Set(services.methods.map(\.service.fullyQualifiedService) + [""])
-        (self.gate, self.isJoining) = (gate, isJoining)
+        self.gate = gate
+        self.isJoining = isJoining
     }
 
     private var status: Grpc_Health_V1_HealthCheckResponse.ServingStatus {

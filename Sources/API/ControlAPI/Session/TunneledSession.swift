@@ -49,7 +49,8 @@ final class TunneledSession: ClientSession {
         methods = Set(headers[stringValues: "x-docker-expose-session-grpc-method"].map { $0.lowercased() })
         health = SessionHealth(metadata: headers)
         var limits = APIServer.limits
-        (limits.windowBytes, limits.memory) = (Self.windowBytes, memory)
+        limits.windowBytes = Self.windowBytes
+        limits.memory = memory
         tunnel = HTTP2Tunnel(.client, limits: limits)
         transport = HTTP2ClientTransport(tunnel)
         client = GRPCClient(transport: transport)

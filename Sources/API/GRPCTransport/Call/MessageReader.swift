@@ -40,7 +40,9 @@ struct MessageReader {
             guard message.count == length else { return }
             found(message, prefix >> 32 == 0 ? .identity : encoding)
             message = []
-            (prefix, prefixCount, length) = (0, 0, 0)
+            prefix = 0
+            prefixCount = 0
+            length = 0
         }
     }
 

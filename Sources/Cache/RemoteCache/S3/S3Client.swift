@@ -82,7 +82,8 @@ package struct S3Client: Sendable {
                 throw RemoteCacheError.malformed("the response is no listing of a bucket", backend: requests.backend)
             }
             body(page.objects)
-            (count, token) = (count + page.objects.count, page.token)
+            count = count + page.objects.count
+            token = page.token
             if token == nil { return }
         }
         throw RemoteCacheError.malformed("\(prefix) has more than \(countMax) objects", backend: requests.backend)

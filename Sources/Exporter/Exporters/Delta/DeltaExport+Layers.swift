@@ -56,7 +56,8 @@ extension DeltaExport {
                     packer.blob(kept: $0.blob, diffID: $0.diffID, epoch: epoch, origins: image.origins)
                 }
                 lists = previous.prefix(plan.keptCount) + plan.added
-                (added, layers.previous) = (plan.isOrdinary ? nil : plan.added, image.name)
+                added = plan.isOrdinary ? nil : plan.added
+                layers.previous = image.name
                 outcome.withLock {
                     ($0.keepsLayers, $0.hiddenBytes) = (true, $0.hiddenBytes + plan.hiddenBytes)
                     if let saved = image.saved { $0.savedImages.append(saved) } else { $0.usesRegistryLayers = true }

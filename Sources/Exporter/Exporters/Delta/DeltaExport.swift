@@ -46,7 +46,9 @@ final class DeltaExport: Sendable {
             throw ExportError.attribute(Self.attribute, text, "use true, false or a name such as REGISTRY/NAME:TAG")
         }
         destinations = kind == .image ? try ImageDestinations(input) : nil
-        (self.input, self.context, self.obstacle) = (input, context, obstacle)
+        self.input = input
+        self.context = context
+        self.obstacle = obstacle
     }
 
     /// Runs an export, and again without the previous image if it fails with layers of that, which may be gone.

@@ -69,7 +69,8 @@ struct DeltaPlan: Sendable {
         while count > 0, !added.isEmpty {
             let larger = try difference(over: count - 1)
             guard Self.size(larger) <= affordable else { break }
-            (count, added) = (count - 1, larger)
+            count = count - 1
+            added = larger
         }
         func fits(inBudgetsDividedBy divisor: Int) -> Bool {
             let layersMax = min(wanted.count + Self.extraLayersMax / divisor, Self.layersMax - base.count)

@@ -70,7 +70,8 @@ struct ConfigPatch: Sendable {
             }
             history += diffIDs.dropFirst(deltaStart).map { _ in entry }
         }
-        (entry.comment, entry.emptyLayer) = (lastComment, true)
+        entry.comment = lastComment
+        entry.emptyLayer = true
         if lastComment != nil { history.append(entry) }
     }
 

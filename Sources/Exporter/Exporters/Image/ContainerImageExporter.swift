@@ -98,7 +98,8 @@ extension ImageWriter {
             var image = SavedImage(
                 scope: build.scope, repository: $0.repository, tag: $0.tag, root: root, blobs: blobs,
                 build: build.id.rawValue, isSecret: destinations.saving.isSecret, created: 0, expires: 0)
-            (image.client, image.origins) = (build.client, destinations.saving.origins)
+            image.client = build.client
+            image.origins = destinations.saving.origins
             image.privateImages = destinations.saving.privateImages
             return image
         }

@@ -129,7 +129,8 @@ package struct ImageWriter: Sendable {
             platform: item.platform, times: try item.chain.layers.map(packer.created), diffIDs: layers.map(\.diffID),
             baseLayerCount: diffIDs.count, epoch: epoch.map { Timestamp(seconds: $0).rfc3339 },
             baseHistory: base?.history ?? [], inlineCache: input.inlineCache(for: item))
-        (patch.deltaStart, patch.lastComment) = (appended?.files == nil ? nil : appended?.baseCount, appended?.comment)
+        patch.deltaStart = appended?.files == nil ? nil : appended?.baseCount
+        patch.lastComment = appended?.comment
         let patched = try patch.apply(to: item.config)
         let oci = packer.usesOCITypes
         let config = try store(

@@ -147,7 +147,8 @@ extension ImageWriter {
 
     private static func header(_ path: String, _ kind: TarEntry.Kind, mode: UInt16, size: Int64 = 0) -> [UInt8] {
         var entry = TarEntry(name: Array(path.utf8), kind: kind)
-        (entry.mode, entry.size) = (mode, size)
+        entry.mode = mode
+        entry.size = size
         return TarWriter.header(entry)
     }
 

@@ -107,7 +107,8 @@ final class GzipWriter {
             })
         open = []
         open.reserveCapacity(Self.sectionBytes)
-        (isAtBoundary, isWithinFile) = (false, true)
+        isAtBoundary = false
+        isWithinFile = true
     }
 
     /// Waits for the oldest sections and passes them to `output`.

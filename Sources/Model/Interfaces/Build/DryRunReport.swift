@@ -25,7 +25,10 @@ package struct DryRunReport: Sendable, Hashable, Codable {
         package var origin: String
 
         package init(kind: String, subject: String = "", text: String, origin: String = "") {
-            (self.kind, self.subject, self.text, self.origin) = (kind, subject, text, origin)
+            self.kind = kind
+            self.subject = subject
+            self.text = text
+            self.origin = origin
         }
     }
 
@@ -41,7 +44,9 @@ package struct DryRunReport: Sendable, Hashable, Codable {
         package var reasons: [Reason] = []
 
         package init(digest: String, name: String, status: Status) {
-            (self.digest, self.name, self.status) = (digest, name, status)
+            self.digest = digest
+            self.name = name
+            self.status = status
         }
     }
 
@@ -53,6 +58,8 @@ package struct DryRunReport: Sendable, Hashable, Codable {
     package var steps: [Step]
 
     package init(wouldRun: Bool, complete: Bool, steps: [Step]) {
-        (self.wouldRun, self.complete, self.steps) = (wouldRun, complete, steps)
+        self.wouldRun = wouldRun
+        self.complete = complete
+        self.steps = steps
     }
 }

@@ -24,7 +24,10 @@ package struct Finding: Sendable, Hashable, Codable {
     package var remedy: String
 
     package init(_ status: Status, _ check: Check, _ message: String, remedy: String = "") {
-        (self.status, self.check, self.message, self.remedy) = (status, check, message, remedy)
+        self.status = status
+        self.check = check
+        self.message = message
+        self.remedy = remedy
     }
 
     /// Creates a finding from an error message of the form `problem; advice`.

@@ -67,7 +67,10 @@ package struct ListedEntry: Sendable, Hashable {
     package var attributes: [String: [UInt8]] = [:]
 
     package init(path: [UInt8], kind: Kind, mode: UInt16, modified: Int64) {
-        (self.path, self.kind, self.mode, self.modified) = (path, kind, mode, modified)
+        self.path = path
+        self.kind = kind
+        self.mode = mode
+        self.modified = modified
     }
 }
 

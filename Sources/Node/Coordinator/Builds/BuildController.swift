@@ -69,9 +69,15 @@ package final class BuildController: BuildBackend, NodeComponent {
         var described = worker
         described.dockerfileVersion = DockerfileBuild.version
         description = described
-        (self.coordinator, self.scheduler, self.name) = (coordinator, scheduler, name)
-        (self.checkpointed, self.observer, self.usage, self.jobs) = (checkpointed, observer, usage, jobs)
-        (self.devices, self.cacheTTLs) = (devices, cacheTTLs)
+        self.coordinator = coordinator
+        self.scheduler = scheduler
+        self.name = name
+        self.checkpointed = checkpointed
+        self.observer = observer
+        self.usage = usage
+        self.jobs = jobs
+        self.devices = devices
+        self.cacheTTLs = cacheTTLs
     }
 
     /// Registers a build without running anything.

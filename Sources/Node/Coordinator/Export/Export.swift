@@ -122,7 +122,8 @@ struct Export: Sendable {
     private func markIfSaved(_ input: inout ExportInput) async throws {
         guard try ImageDestinations(input).saves else { return }
         let (isSecret, images) = await node.solver.savedImageMark(of: build.id)
-        (input.saving.isSecret, input.saving.privateImages) = (isSecret, images)
+        input.saving.isSecret = isSecret
+        input.saving.privateImages = images
         input.saving.origins = await origins().encoded
     }
 

@@ -74,7 +74,8 @@ struct ProvenanceWriter: Sendable {
     /// Prepares the provenance for the history record, regardless of the client's options.
     func recorded(of result: BuildResult) async throws -> Writing {
         var (writer, options) = (self, ProvenanceOptions())
-        (writer.isRequested, options.capturesUsage) = (false, true)
+        writer.isRequested = false
+        options.capturesUsage = true
         options.builderID = (try? ProvenanceOptions.of(build.request.attributes))?.builderID ?? ""
         return try await writer.writing(of: result, as: options)
     }

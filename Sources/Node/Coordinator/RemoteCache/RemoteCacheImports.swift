@@ -136,7 +136,9 @@ actor RemoteCacheImports {
         self.options = options.map { ($0, share.charge()) }
         backends = build.cacheBackends
         keys = build.keys
-        (loader, fetcher, invalidations) = (node.exports.runner.loader, node.fetcher, node.solver.records.invalidations)
+        loader = node.exports.runner.loader
+        fetcher = node.fetcher
+        invalidations = node.solver.records.invalidations
         progress = build.progress
         importer = build.request.identity
         let isLasting = node.solver.records.bucket != nil || !node.dialer.livePeerIDs.isEmpty

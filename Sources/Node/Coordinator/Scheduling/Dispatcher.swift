@@ -124,7 +124,8 @@ package final class Dispatcher: Sendable {
         let profile = await scheduler.profile(of: work.vertex.profileName, in: work.step.build.scope)
         work.memory = MemoryNeed(profile, limitBytes: work.step.memoryLimitBytes)
         work.step.estimate?.cpus = profile?.cpus
-        (activity.scope, activity.expectedSeconds) = (work.step.build.scope, profile?.seconds)
+        activity.scope = work.step.build.scope
+        activity.expectedSeconds = profile?.seconds
         work.broadcaster.updateActivity { $0 = activity }
         do {
             let charge = try await executor.shares.share(of: .vertices, for: work.step.build)
@@ -410,7 +411,8 @@ extension Dispatcher {
     /// The constraints of an operation that runs no program and stays at the coordinator.
     var coordinatorOnly: PlacementConstraints {
         var constraints = PlacementConstraints()
-        (constraints.coordinator, constraints.allowsZeroSlots) = (dialer.selfID, true)
+        constraints.coordinator = dialer.selfID
+        constraints.allowsZeroSlots = true
         return constraints
     }
 

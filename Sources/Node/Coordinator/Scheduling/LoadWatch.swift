@@ -20,7 +20,9 @@ final class LoadWatch: Sendable {
     private let watchers = Mutex(Watchers())
 
     init(executor: Executor, clock: any NodeClock) {
-        (slots, steps, jobs) = (executor.slots, executor.waiting, executor.jobs)
+        slots = executor.slots
+        steps = executor.waiting
+        jobs = executor.jobs
         self.clock = clock
     }
 

@@ -180,8 +180,10 @@ extension SchedulerShell: BucketSource {
             let profile = entry.profile
             var item = Peerbuild_Peer_V1_StepProfiles.Entry()
             (item.scope, item.name, item.updated) = (entry.scope.path, entry.name, profile.updated)
-            (item.resultBytes, item.memoryBytes) = (profile.resultBytes, profile.memoryBytes)
-            (item.memoryGuessed, item.memoryBytesMin) = (profile.isMemoryGuessed, profile.memoryBytesMin)
+            item.resultBytes = profile.resultBytes
+            item.memoryBytes = profile.memoryBytes
+            item.memoryGuessed = profile.isMemoryGuessed
+            item.memoryBytesMin = profile.memoryBytesMin
             if let seconds = profile.seconds { item.seconds = seconds }
             if let cpus = profile.cpus { item.cpus = cpus }
             return item

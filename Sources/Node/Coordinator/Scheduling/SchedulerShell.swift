@@ -47,8 +47,13 @@ package actor SchedulerShell: NodeComponent {
     package init(executor: Executor, dialer: any ClusterMembership, clock: any NodeClock) {
         self.dialer = dialer
         self.clock = clock
-        (runner, layers, slots, steps) = (executor.runner, executor.layers, executor.slots, executor.waiting)
-        (shares, jobs, bucket) = (executor.shares, executor.jobs, executor.records.bucket)
+        runner = executor.runner
+        layers = executor.layers
+        slots = executor.slots
+        steps = executor.waiting
+        shares = executor.shares
+        jobs = executor.jobs
+        bucket = executor.records.bucket
         peerLoads = PeerLoads(dialer: dialer, jobs: executor.jobs)
         loadWatch = LoadWatch(executor: executor, clock: clock)
         queue = PlacementQueue(coordinator: dialer.selfID)
@@ -166,7 +171,8 @@ package actor SchedulerShell: NodeComponent {
         let load = slots.current
         var node = runner.node
         node.condition = max(runner.condition, dialer.isDraining ? .draining : .healthy)
-        (node.running, node.queued) = (load.running, load.queued)
+        node.running = load.running
+        node.queued = load.queued
         return node
     }
 
@@ -180,7 +186,9 @@ package actor SchedulerShell: NodeComponent {
             peer: member.id, condition: member.load.isDraining ? .draining : member.schedulingCondition,
             isSuspect: member.state != .alive, platforms: platforms.isEmpty ? nil : platforms,
             slots: member.slots, running: Int(member.load.running), queued: Int(member.load.queued))
-        (node.name, node.labels, node.capabilities) = (member.name, member.labels, member.metadata.capabilities)
+        node.name = member.name
+        node.labels = member.labels
+        node.capabilities = member.metadata.capabilities
         node.memory = member.load.memory
         return node
     }
@@ -288,7 +296,8 @@ package actor SchedulerShell: NodeComponent {
         response.holdsPrimary = offer.holdsPrimaryInput
         response.isRebalancing = offer.isRebalancing
         response.offersSpareSlot = offer.offersSpareSlot
-        (response.lacksMemory, response.cpuLoad) = (offer.lacksMemory, offer.cpuLoad)
+        response.lacksMemory = offer.lacksMemory
+        response.cpuLoad = offer.cpuLoad
         (response.cpuSpeed, response.linkRate) = (runner.cpuSpeed, runner.linkRate(from: peer) ?? 0)
         if let wait = offer.waitSeconds { response.waitSeconds = wait }
         return response
@@ -348,7 +357,8 @@ extension PeerClient {
     ) async throws -> Peerbuild_Peer_V1_OfferResponse {
         let request = Peerbuild_Peer_V1_OfferRequest.with {
             $0.layers = query.layers.map(PeerMessage.layer)
-            ($0.primary, $0.memoryBytes) = (UInt32(query.primary), query.memoryBytes)
+            $0.primary = UInt32(query.primary)
+            $0.memoryBytes = query.memoryBytes
             if let step = query.step, let build = step.group.build {
                 ($0.build, $0.priority) = (build.rawValue, Int32(step.priority.rawValue))
             }

@@ -26,7 +26,10 @@ package struct ContentDigests: NodeComponent {
     let dialer: any PeerDialer
 
     package init(fetcher: LayerFetcher, disk: GarbageCollector, dialer: any PeerDialer) {
-        (self.snapshots, self.integrity, self.disk, self.dialer) = (fetcher.snapshots, fetcher.integrity, disk, dialer)
+        self.snapshots = fetcher.snapshots
+        self.integrity = fetcher.integrity
+        self.disk = disk
+        self.dialer = dialer
         self.fetcher = fetcher
     }
 

@@ -31,7 +31,9 @@ struct InputRecording: Sendable {
 
     /// The solver must still hold the build.
     init(of build: Build) async {
-        (request, progress, snapshots) = (build.request, build.progress, build.node.snapshots)
+        request = build.request
+        progress = build.progress
+        snapshots = build.node.snapshots
         graphs = build.graphs.sorted { ($0.key.count, $0.key) < ($1.key.count, $1.key) }.map(\.value)
         outcomes = await build.node.solver.outcomes(for: build.id)
         contents = await build.node.solver.contentDigests(for: build.id)

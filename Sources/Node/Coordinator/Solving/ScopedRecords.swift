@@ -24,7 +24,10 @@ struct ScopedRecords: Sendable {
         _ records: any RecordProvider, in scope: CacheScope, policies: ScopePolicies, isSecret: Bool,
         mayRead: @escaping @Sendable (AccessMark) async -> Bool
     ) {
-        (self.records, self.scope, self.policies, self.mayRead) = (records, scope, policies, mayRead)
+        self.records = records
+        self.scope = scope
+        self.policies = policies
+        self.mayRead = mayRead
         scopes = scope.readable.filter { !isSecret || $0 == scope || policies.sharesSecretResults(of: $0) }
     }
 

@@ -57,7 +57,8 @@ extension SolverShell {
             resources: vertex.metadata.hasLinuxResources ? vertex.metadata.linuxResources : nil, name: pinned.name,
             key: assignment.key, aliases: assignment.aliases, inputs: assignment.inputs, session: session(of: id),
             ignoresCache: assignment.ignoresCache, isDebuggable: sharers.contains { $0.debugSnapshots.isOpen })
-        (step.lineage, step.reads) = (assignment.lineage, assignment.reads)
+        step.lineage = assignment.lineage
+        step.reads = assignment.reads
         if let export = sharers.lazy.compactMap(\.export).first, solver.isPartOfResult(id) { step.export = export }
         // No more than a peer gets.
         step.revision = revision.map { GitRevision(ref: $0.ref, object: $0.object, credentials: $0.credentials) }

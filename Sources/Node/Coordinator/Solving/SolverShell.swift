@@ -69,7 +69,8 @@ package actor SolverShell: NodeComponent, ResultUser {
         policies: ScopePolicies = ScopePolicies(), mounts: ClusterMounts? = nil, dryRunOf build: BuildID? = nil
     ) {
         dryRun = build.map { DryRun(build: $0) }
-        (records, layers) = (dispatcher.executor.records, dispatcher.executor.layers)
+        records = dispatcher.executor.records
+        layers = dispatcher.executor.layers
         self.sources = sources
         self.dispatcher = dispatcher
         self.leases = leases

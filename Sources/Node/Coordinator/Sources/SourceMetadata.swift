@@ -18,7 +18,10 @@ package struct SourceMetadata: Sendable {
 
     package init(images: RegistryImageSource, layouts: OCILayoutSource, downloads: HTTPSource, repositories: GitSource)
     {
-        (self.images, self.layouts, self.downloads, self.repositories) = (images, layouts, downloads, repositories)
+        self.images = images
+        self.layouts = layouts
+        self.downloads = downloads
+        self.repositories = repositories
     }
 
     /// Returns a copy that reads sources in a build's cache scope.

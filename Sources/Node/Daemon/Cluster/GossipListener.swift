@@ -23,7 +23,10 @@ final class GossipListener: Sendable {
         peers: PeerNetwork, components: [any NodeComponent], records: RecordServer, doctor: Doctor,
         seedTimeout: Duration?, jobs: TaskRegistry
     ) {
-        (self.peers, self.components, self.records, self.doctor) = (peers, components, records, doctor)
+        self.peers = peers
+        self.components = components
+        self.records = records
+        self.doctor = doctor
         self.jobs = jobs
         joinDeadline = Mutex(seedTimeout.map { .now + $0 })
     }

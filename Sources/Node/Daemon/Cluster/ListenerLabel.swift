@@ -106,7 +106,8 @@ struct AddressAnnouncer {
             guard announcedAt.map({ now - $0 >= Self.intervalMin }) ?? true else { return false }
         }
         announced = Set(addresses)
-        (announcedAt, lostAt) = (now, nil)
+        announcedAt = now
+        lostAt = nil
         return true
     }
 }

@@ -53,7 +53,8 @@ struct PeerNetwork: Sendable {
             await links.stop()
             throw NodeError.nothingToAdvertise(bound)
         }
-        (self.address, boundPort) = (address, bound.port)
+        self.address = address
+        boundPort = bound.port
         let origin = ContinuousClock.now
         let snapshotFile = MemberSnapshotFile(path: root.path + "/members.json", logger: logger)
         seeds = SeedResolver(seeds: settings.cluster.join, links: links, logger: logger)

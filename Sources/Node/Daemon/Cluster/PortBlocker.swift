@@ -32,7 +32,10 @@ final class PortBlocker: NodeComponent {
         _ settings: NodeConfiguration, peers: PeerNetwork, steps: ContainerExecutor, memberPorts: MemberPorts,
         logger: Logger
     ) {
-        (self.settings, self.peers, self.steps, self.memberPorts) = (settings, peers, steps, memberPorts)
+        self.settings = settings
+        self.peers = peers
+        self.steps = steps
+        self.memberPorts = memberPorts
         self.logger = logger
         addressAnnouncer = Mutex(AddressAnnouncer(peers.announcedAddresses))
     }

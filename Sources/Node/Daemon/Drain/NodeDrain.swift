@@ -39,9 +39,14 @@ final class NodeDrain: Sendable {
         _ settings: NodeConfiguration, components: [any NodeComponent], tracker: DrainTracker, cluster: ClusterShell,
         builds: BuildController, executor: Executor, counters: RuntimeCounters
     ) {
-        (name, timeout) = (settings.name, settings.cluster.drainTimeout)
-        (self.components, self.tracker, self.cluster) = (components, tracker, cluster)
-        (self.builds, self.executor, self.counters) = (builds, executor, counters)
+        name = settings.name
+        timeout = settings.cluster.drainTimeout
+        self.components = components
+        self.tracker = tracker
+        self.cluster = cluster
+        self.builds = builds
+        self.executor = executor
+        self.counters = counters
     }
 
     /// Cordons the node, or returns it to service, which also ends a drain.

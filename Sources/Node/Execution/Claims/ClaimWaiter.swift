@@ -29,7 +29,9 @@ final class ClaimWaiter: Sendable {
     }
 
     init(_ executor: Executor, for execution: StepRun, _ observer: StepRequest.Observer) {
-        (self.executor, self.execution, self.observer) = (executor, execution, observer)
+        self.executor = executor
+        self.execution = execution
+        self.observer = observer
     }
 
     func acquire(rejecting: PeerID?) async throws -> ClaimResponse {

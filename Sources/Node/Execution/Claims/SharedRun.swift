@@ -194,8 +194,12 @@ package final class OrphanedRuns: Sendable {
         jobs: TaskRegistry, logger: Logger, clock: any NodeClock, orphanTimeout: Duration = orphanTimeout,
         activities: Activities, waitUntilRevoked: RevocationWait? = nil
     ) {
-        (self.activities, self.waitUntilRevoked) = (activities, waitUntilRevoked)
-        (self.jobs, self.logger, self.clock, self.orphanTimeout) = (jobs, logger, clock, orphanTimeout)
+        self.activities = activities
+        self.waitUntilRevoked = waitUntilRevoked
+        self.jobs = jobs
+        self.logger = logger
+        self.clock = clock
+        self.orphanTimeout = orphanTimeout
     }
 
     /// Keeps the run for `orphanTimeout`, or until its client is revoked or its build is cancelled.

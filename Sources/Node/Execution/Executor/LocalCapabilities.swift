@@ -83,7 +83,8 @@ package final class LocalCapabilities: NodeComponent {
     func admits(_ execution: StepRequest, awaitsProbe: Bool) async -> Bool {
         var constraints = execution.constraints
         // Memory is only an estimate, which must not keep a step from running.
-        (constraints.excludedNodes, constraints.memoryBytes) = ([], 0)
+        constraints.excludedNodes = []
+        constraints.memoryBytes = 0
         // A CPU's level never changes, so the coordinator's check of it is enough.
         constraints.platform?.variant = nil
         if case .exec(let exec) = execution.operation.op {
@@ -98,7 +99,8 @@ package final class LocalCapabilities: NodeComponent {
     package func denial(ofProgramIn scope: CacheScope, using options: OptionCheck = OptionCheck()) -> String? {
         let limits = ScopeLimits(of: scope, in: scopes)
         var required = PlacementConstraints()
-        (required.labels, required.allowsZeroSlots) = (limits.constraints.compactMap { .init(flag: $0) }, true)
+        required.labels = limits.constraints.compactMap { .init(flag: $0) }
+        required.allowsZeroSlots = true
         guard required.isSatisfied(by: configured) else {
             return "scope \(scope) is confined to nodes with \(limits.constraints.joined(separator: " and ")), and "
                 + "\(configured.name) is not one of them"

@@ -80,7 +80,8 @@ extension PeerMessage {
         message.needsNetwork = constraints.needsNetwork
         message.needsEgressControl = constraints.needsEgressControl
         message.needsIsolation = constraints.needsIsolation
-        (message.memoryBytes, message.untrusted) = (constraints.memoryBytes, constraints.isUntrusted)
+        message.memoryBytes = constraints.memoryBytes
+        message.untrusted = constraints.isUntrusted
         return message
     }
 
@@ -99,7 +100,8 @@ extension PeerMessage {
         constraints.needsNetwork = message.needsNetwork
         constraints.needsEgressControl = message.needsEgressControl
         constraints.needsIsolation = message.needsIsolation
-        (constraints.memoryBytes, constraints.isUntrusted) = (message.memoryBytes, message.untrusted)
+        constraints.memoryBytes = message.memoryBytes
+        constraints.isUntrusted = message.untrusted
         return constraints
     }
 }

@@ -43,9 +43,17 @@ package struct WorkerStepRunner: StepRunner {
         dialer: any PeerDialer, usage: ScopeUsageCounters, users: ResultUsers, loader: ImageLoader, jobs: TaskRegistry,
         logger: Logger
     ) {
-        (self.steps, self.images, self.repositories, self.records) = (steps, images, repositories, records)
-        (self.fetcher, self.disk, self.health, self.capabilities) = (fetcher, disk, health, capabilities)
-        (self.dialer, self.usage, self.logger) = (dialer, usage, logger)
+        self.steps = steps
+        self.images = images
+        self.repositories = repositories
+        self.records = records
+        self.fetcher = fetcher
+        self.disk = disk
+        self.health = health
+        self.capabilities = capabilities
+        self.dialer = dialer
+        self.usage = usage
+        self.logger = logger
         self.users = users
         compression = BackgroundCompression(loader: loader, fetcher: fetcher, disk: disk, jobs: jobs)
         files = FileOperations(snapshots: fetcher.snapshots)

@@ -36,7 +36,10 @@ final class BackgroundCompression: Sendable {
     private let queued = Atomic(0)
 
     init(loader: ImageLoader, fetcher: LayerFetcher, disk: GarbageCollector, jobs: TaskRegistry) {
-        (self.loader, self.fetcher, self.disk, self.jobs) = (loader, fetcher, disk, jobs)
+        self.loader = loader
+        self.fetcher = fetcher
+        self.disk = disk
+        self.jobs = jobs
     }
 
     func add(_ layer: LayerDescriptor, for export: ExpectedExport, in scope: CacheScope) {

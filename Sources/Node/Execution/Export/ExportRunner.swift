@@ -43,8 +43,12 @@ package struct ExportRunner: ExportHost {
         loader: ImageLoader, registry: RegistryClient, fetcher: LayerFetcher, workDirectory: String,
         savedImages: SavedImageClient = SavedImageClient(), fileLists: (any FileListStore)? = nil
     ) {
-        (self.loader, self.registry, self.fetcher) = (loader, registry, fetcher)
-        (self.workDirectory, self.savedImages, self.fileLists) = (workDirectory, savedImages, fileLists)
+        self.loader = loader
+        self.registry = registry
+        self.fetcher = fetcher
+        self.workDirectory = workDirectory
+        self.savedImages = savedImages
+        self.fileLists = fileLists
     }
 
     /// Fetches the layers that are missing here, runs the exporter, and returns its response.

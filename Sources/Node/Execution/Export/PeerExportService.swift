@@ -18,7 +18,9 @@ package struct PeerExportService: Sendable {
 
     /// `trees` sends directories to the clients of other coordinators; it is nil if the node has no client API.
     package init(runner: ExportRunner, dialer: any PeerDialer, trees: (any TreeSender)?) {
-        (self.runner, self.dialer, self.trees) = (runner, dialer, trees)
+        self.runner = runner
+        self.dialer = dialer
+        self.trees = trees
     }
 
     func serve(_ message: Peerbuild_Peer_V1_ExportRequest, on stream: any PeerStream) async throws {

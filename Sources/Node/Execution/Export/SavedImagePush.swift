@@ -111,11 +111,14 @@ package struct SavedImagePush: Sendable {
 
     private func push(_ push: ImagePush, at peer: PeerID, _ progress: (String) -> Void) async throws {
         let request = Peerbuild_Peer_V1_ImagePushRequest.with {
-            ($0.scope, $0.repository) = (push.image.scope.path, push.image.repository)
+            $0.scope = push.image.scope.path
+            $0.repository = push.image.repository
             $0.digest = Data(push.image.root.digest.bytes)
-            ($0.destination, $0.insecure) = (push.destination.description, push.isInsecure)
+            $0.destination = push.destination.description
+            $0.insecure = push.isInsecure
             ($0.username, $0.secret) = (push.credentials?.username ?? "", push.credentials?.secret ?? "")
-            ($0.token, $0.clientScope) = (push.token?.text ?? "", push.clientScope.path)
+            $0.token = push.token?.text ?? ""
+            $0.clientScope = push.clientScope.path
             $0.egress = PeerMessage.egress(runner.registry.egressRules(of: push.clientScope))
         }
         let result = try await dialer.export(.imagePush(request), at: peer) { progress($0.id) }

@@ -83,7 +83,9 @@ package struct StepMemory: Sendable {
     let untrustedBytes: Int64?
 
     package init(heldBytes: Int64, totalBytes: Int64) {
-        (self.heldBytes, self.totalBytes, untrustedBytes) = (heldBytes, totalBytes, nil)
+        self.heldBytes = heldBytes
+        self.totalBytes = totalBytes
+        untrustedBytes = nil
     }
 
     /// Reads the values from the kernel; fails if they are unavailable.

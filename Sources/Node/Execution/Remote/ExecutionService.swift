@@ -167,8 +167,10 @@ package struct ExecutionService: NodeComponent {
             ignoresCache: request.ignoresCache,
             prefetch: try request.prefetch.prefix(prefetchMax).map(PeerMessage.prefetch),
             isDebuggable: request.debuggable)
-        (execution.link, execution.isFromPeer) = (link, true)
-        (execution.refreshes, execution.generation) = (request.refreshes, request.generation)
+        execution.link = link
+        execution.isFromPeer = true
+        execution.refreshes = request.refreshes
+        execution.generation = request.generation
         execution.invalidationsChecksum = request.invalidationsChecksum
         execution.lineage = try PeerMessage.lineage(request.lineage)
         execution.reads = try PeerMessage.lineage(request.reads)

@@ -20,7 +20,9 @@ extension Executor {
     package func prefetch(_ input: SnapshotSelection, in scope: CacheScope, at node: PeerID) async throws {
         guard node != dialer.selfID else { return runner.prefetch([input], in: scope) }
         let request = Peerbuild_Peer_V1_InputsRequest.with {
-            ($0.inputs, $0.scope, $0.background) = ([PeerMessage.prefetch(input)], scope.path, true)
+            $0.inputs = [PeerMessage.prefetch(input)]
+            $0.scope = scope.path
+            $0.background = true
         }
         let _: Google_Protobuf_Empty = try await dialer.call(.inputs, at: node, request)
     }

@@ -142,7 +142,8 @@ package final class RemoteExecution: NodeComponent {
         request.inputs = execution.inputs.map(PeerMessage.input)
         if let resources = execution.resources { request.resources = try resources.serializedBytes() }
         request.ignoresCache = execution.ignoresCache
-        (request.refreshes, request.generation) = (execution.refreshes, execution.generation)
+        request.refreshes = execution.refreshes
+        request.generation = execution.generation
         request.invalidationsChecksum = execution.invalidationsChecksum
         (request.lineage, request.reads) = (Data(execution.lineage.encoded), Data(execution.reads.encoded))
         if let key = execution.keyInBuild { request.keyInBuild = Data(key.digest.bytes) }
@@ -154,7 +155,8 @@ package final class RemoteExecution: NodeComponent {
         request.mounts.mayMove = execution.mountRequirements.mayMove
         request.starts = UInt32(clamping: execution.starts.count)
         if let export = execution.export, export.runsAtHolder {
-            (request.exported, request.exportAttributes) = (true, export.attributes)
+            request.exported = true
+            request.exportAttributes = export.attributes
         }
         request.sourceMark = PeerMessage.accessMark(execution.sourceMark)
         request.provenSources = execution.provenSources.sorted().flatMap { [$0.high, $0.low] }

@@ -18,7 +18,8 @@ package struct SessionServer: NodeComponent {
     let hasClusterKey: Bool
 
     package init(session: @escaping @Sendable (Requester) async -> (any StepSession)?, hasClusterKey: Bool) {
-        (self.session, self.hasClusterKey) = (session, hasClusterKey)
+        self.session = session
+        self.hasClusterKey = hasClusterKey
     }
 
     package func register(in services: inout PeerServiceRegistry) {

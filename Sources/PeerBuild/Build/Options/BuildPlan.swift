@@ -68,7 +68,9 @@ struct BuildPlan {
         } else if options.dryRun.isOn {
             // Outputs are checked and then ignored, so that the command of the real build can be reused.
             _ = try OutputFlags(options)
-            (request.isDryRun, request.isInternal, request.cacheExports) = (true, true, [])
+            request.isDryRun = true
+            request.isInternal = true
+            request.cacheExports = []
         } else {
             request.exporters = try OutputFlags(options).exporters
             try checkOutputs()

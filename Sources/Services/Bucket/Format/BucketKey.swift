@@ -36,10 +36,13 @@ package struct BucketKey: Sendable {
         guard text.hasPrefix(Self.readerPrefix) else {
             guard let master = try? ClusterKey(base64: text, place: place) else { throw invalid }
             let signer = try NodeIdentity(seed: master.derive("bucket signatures"))
-            (self.master, self.signer, publicKey) = (master, signer, signer.publicKey)
+            self.master = master
+            self.signer = signer
+            publicKey = signer.publicKey
             return
         }
-        (master, signer) = (nil, nil)
+        master = nil
+        signer = nil
         var reader = ByteReader(Array(Data(base64Encoded: String(text.dropFirst(Self.readerPrefix.count))) ?? Data()))
         do {
             publicKey = try reader.read(count: NodeIdentity.publicKeyBytes)

@@ -39,7 +39,10 @@ final class IndexStore: Sendable {
     private let storingRemovals = KeyedLock<NoKey>()
 
     init(objects: ObjectStore, key: BucketKey, maps: ReplicatedMaps, recentBytesMax: Int64) {
-        (self.objects, self.key, self.maps, self.recentBytesMax) = (objects, key, maps, recentBytesMax)
+        self.objects = objects
+        self.key = key
+        self.maps = maps
+        self.recentBytesMax = recentBytesMax
         tables = TableStore(objects: objects, key: key)
     }
 

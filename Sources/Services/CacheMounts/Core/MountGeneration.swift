@@ -65,7 +65,8 @@ struct MountGeneration: Hashable, Sendable {
         guard !builds.contains(build) else { return self }
         var next = self
         // A `MountReset` has no horizon.
-        (next.number, next.horizon) = (max(unixMilliseconds, number + 1), 0)
+        next.number = max(unixMilliseconds, number + 1)
+        next.horizon = 0
         next.builds = builds.suffix(Self.buildsMax - 1) + [build]
         return next
     }

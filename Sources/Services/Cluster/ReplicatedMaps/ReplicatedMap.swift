@@ -116,8 +116,12 @@ final class StoredReplica<Entry: ReplicatedEntry>: AnyStoredReplica {
         observer: @escaping ReplicatedMap<Entry>.Observer, storage: any MapStorage, logger: Logger
     ) {
         state = Mutex(replica)
-        (self.isEssential, self.isBroadcast) = (isEssential, isBroadcast)
-        (self.name, self.observer, self.storage, self.logger) = (name, observer, storage, logger)
+        self.isEssential = isEssential
+        self.isBroadcast = isBroadcast
+        self.name = name
+        self.observer = observer
+        self.storage = storage
+        self.logger = logger
     }
 
     var table: Entry.Table { state.withLock { $0.table } }

@@ -141,7 +141,10 @@ package enum PeerMessage {
     /// Encodes the bearer challenge of a registry.
     package static func tokenRequest(_ request: RegistryTokenRequest) -> Peerbuild_Peer_V1_RegistryTokenRequest {
         .with {
-            ($0.host, $0.realm, $0.service, $0.scopes) = (request.host, request.realm, request.service, request.scopes)
+            $0.host = request.host
+            $0.realm = request.realm
+            $0.service = request.service
+            $0.scopes = request.scopes
         }
     }
 
@@ -252,7 +255,8 @@ package enum PeerMessage {
             $0.left = leftBytes <= leftBytesMax ? left : []
             $0.action = failure.action.map { UInt32($0 + 1) } ?? 0
             if let kill = failure.oomKill {
-                ($0.oomNode, $0.oomAvailableBytes) = (kill.node.rawValue, kill.availableBytes)
+                $0.oomNode = kill.node.rawValue
+                $0.oomAvailableBytes = kill.availableBytes
             }
         }
     }
@@ -300,7 +304,8 @@ package enum PeerMessage {
         message.priority = Int32(identity.priority.rawValue)
         message.entitlements = identity.entitlements.map(\.rawValue).sorted()
         message.secretSharingScopes = identity.secretSharingScopes.map(\.path).sorted()
-        (message.scope, message.client) = (identity.scope.path, identity.client)
+        message.scope = identity.scope.path
+        message.client = identity.client
         message.egress = egress(identity.egress)
         (message.cacheTtl, message.started) = (identity.expiry?.ttl ?? 0, identity.expiry?.started ?? 0)
         message.project = identity.project
@@ -313,7 +318,8 @@ package enum PeerMessage {
             id: BuildID(message.id), priority: BuildPriority(code: message.priority),
             entitlements: Set(message.entitlements.map { Entitlement($0) }))
         identity.secretSharingScopes = Set(try message.secretSharingScopes.map(scope))
-        (identity.scope, identity.client) = (try scope(message.scope), message.client)
+        identity.scope = try scope(message.scope)
+        identity.client = message.client
         identity.egress = egress(message.egress)
         identity.expiry = CacheExpiry(ttl: message.cacheTtl, started: message.started)
         identity.project = message.project
@@ -378,8 +384,11 @@ package enum PeerMessage {
 
     package static func progress(_ status: ProgressStatus) -> Peerbuild_Peer_V1_ExecuteEvent.Progress {
         var message = Peerbuild_Peer_V1_ExecuteEvent.Progress()
-        (message.id, message.name, message.done) = (status.id, status.action, status.isDone)
-        (message.current, message.total) = (status.current, status.total)
+        message.id = status.id
+        message.name = status.action
+        message.done = status.isDone
+        message.current = status.current
+        message.total = status.total
         return message
     }
 
@@ -418,11 +427,14 @@ package enum PeerMessage {
     /// Encodes the usage of a step's run.
     package static func usage(_ usage: StepUsage) -> Peerbuild_Peer_V1_ExecuteEvent.Usage {
         var message = Peerbuild_Peer_V1_ExecuteEvent.Usage()
-        (message.seconds, message.peakBytes) = (usage.seconds, usage.peakBytes)
-        (message.cpuSeconds, message.cpuWaitSeconds) = (usage.cpuSeconds, usage.cpuWaitSeconds)
+        message.seconds = usage.seconds
+        message.peakBytes = usage.peakBytes
+        message.cpuSeconds = usage.cpuSeconds
+        message.cpuWaitSeconds = usage.cpuWaitSeconds
         if let bytes = usage.availableBytes { message.availableBytes = bytes }
         (message.build, message.oomKilled) = (usage.build, usage.oomKills > 0)
-        (message.shortOfMemory, message.shortOfCpu) = (usage.isShortOfMemory, usage.isShortOfCPU)
+        message.shortOfMemory = usage.isShortOfMemory
+        message.shortOfCpu = usage.isShortOfCPU
         return message
     }
 
@@ -436,7 +448,8 @@ package enum PeerMessage {
         usage.cpuWaitSeconds = seconds(message.cpuWaitSeconds)
         if message.hasAvailableBytes { usage.availableBytes = StepUsage.clamped(bytes: message.availableBytes) }
         (usage.build, usage.oomKills) = (message.build, message.oomKilled ? 1 : 0)
-        (usage.isShortOfMemory, usage.isShortOfCPU) = (message.shortOfMemory, message.shortOfCpu)
+        usage.isShortOfMemory = message.shortOfMemory
+        usage.isShortOfCPU = message.shortOfCpu
         return usage
     }
 }

@@ -232,7 +232,8 @@ package struct BlobFetcher: Sendable {
             } catch {
                 try Task.checkCancellation()
                 if case PeerCallError.silent = error, let peer = attempt.step.peer {
-                    (attempt.step, attempt.wasSilent) = (.holder(peer), true)
+                    attempt.step = .holder(peer)
+                    attempt.wasSilent = true
                     remaining.append(attempt)
                     continue
                 }
@@ -382,7 +383,8 @@ package struct BlobFetcher: Sendable {
         var fetch = Peerbuild_Peer_V1_ImageMessage.Fetch()
         (fetch.blob, fetch.offset) = (Peerbuild_Peer_V1_Blob(blob), UInt64(clamping: offset))
         if let registry {
-            (fetch.repository, fetch.scope) = (registry.reference.name, registry.credentials.scope.path)
+            fetch.repository = registry.reference.name
+            fetch.scope = registry.credentials.scope.path
             fetch.egress = PeerMessage.egress(registry.credentials.egress)
         }
         return fetch

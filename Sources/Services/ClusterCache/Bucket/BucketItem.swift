@@ -86,7 +86,8 @@ package struct BucketItem: Hashable, Sendable {
     /// The default version is the digest of the value.
     package init(_ key: Key, version: Digest? = nil, access: Access, value: [UInt8] = [], at time: Int64) {
         (self.key, self.version, self.access, self.value) = (key, version ?? Digest.of(value), access, value)
-        (created, lastUsed) = (time, time)
+        created = time
+        lastUsed = time
     }
 
     package var id: ID { ID(key: key, version: version, access: access) }

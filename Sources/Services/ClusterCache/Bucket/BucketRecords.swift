@@ -112,7 +112,8 @@ package final class BucketRecords: BucketSource {
                 .init(.record, key.digest),
                 version: reads.isEmpty ? version : Digest.of(version.bytes + reads.encoded),
                 access: access, value: try PeerMessage.record(found).serializedBytes(), at: record.created)
-            (item.contents, item.lastUsed) = (record.outputs.layers.map { .init(.layer, $0.id) }, record.lastUsed)
+            item.contents = record.outputs.layers.map { .init(.layer, $0.id) }
+            item.lastUsed = record.lastUsed
             return item
         }
     }

@@ -72,7 +72,9 @@ package struct UploadRound: Sendable {
         package var listings: [BucketItem] = []
 
         package init(_ items: [BucketItem], cost: Double, base: Digest? = nil) {
-            (self.items, self.cost, self.base) = (items, cost, base)
+            self.items = items
+            self.cost = cost
+            self.base = base
         }
     }
 
@@ -91,7 +93,10 @@ package struct UploadRound: Sendable {
     package var removalsLost: Int64 = 0
 
     package init(bucket: any CacheBucket, since: Int64, isDrain: Bool, pins: LayerPins) {
-        (self.bucket, self.since, self.isDrain, self.pins) = (bucket, since, isDrain, pins)
+        self.bucket = bucket
+        self.since = since
+        self.isDrain = isDrain
+        self.pins = pins
     }
 }
 

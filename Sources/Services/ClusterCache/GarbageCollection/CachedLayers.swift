@@ -24,7 +24,9 @@ package struct CachedLayers: Sendable {
         let gossipPeriod: Duration
 
         package init(copiesMin: Int, evictionDelay: Duration, gossipPeriod: Duration) {
-            (self.copiesMin, self.evictionDelay, self.gossipPeriod) = (copiesMin, evictionDelay, gossipPeriod)
+            self.copiesMin = copiesMin
+            self.evictionDelay = evictionDelay
+            self.gossipPeriod = gossipPeriod
         }
     }
 
@@ -54,8 +56,14 @@ package struct CachedLayers: Sendable {
         blobIndex: LayerBlobIndex, digests: CacheMapShell, dialer: any PeerDialer,
         probeLayers: @escaping @Sendable () -> [Digest], hasPeerCalls: @escaping @Sendable () -> Bool
     ) {
-        (self.settings, self.policies, self.stores, self.records) = (settings, policies, stores, records)
-        (self.users, self.blobIndex, self.digests, self.dialer) = (users, blobIndex, digests, dialer)
+        self.settings = settings
+        self.policies = policies
+        self.stores = stores
+        self.records = records
+        self.users = users
+        self.blobIndex = blobIndex
+        self.digests = digests
+        self.dialer = dialer
         self.probeLayers = probeLayers
         self.hasPeerCalls = hasPeerCalls
     }

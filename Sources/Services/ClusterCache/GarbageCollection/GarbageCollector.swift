@@ -89,7 +89,8 @@ package actor GarbageCollector {
         self.meters = meters
         self.scopes = scopes
         self.layerBytes = layerBytes
-        (self.disk, self.inodes) = (disk, inodes)
+        self.disk = disk
+        self.inodes = inodes
         let (started, feed) = AsyncStream.makeStream(of: (@Sendable () async -> Void).self)
         startedRuns = started
         runs = SingleFlight { if case .enqueued = feed.yield($0) { true } else { false } }

@@ -38,8 +38,12 @@ package struct NodeCache: LocalCache, CollectedStorage, NodeComponent {
         layers: CachedLayers, owners: [any CacheOwner], disk: GarbageCollector, scopeUsage: ScopeUsageCounters,
         size: CacheSize, isBusy: @escaping @Sendable () -> Bool
     ) {
-        (self.layers, self.owners, self.disk, self.scopeUsage) = (layers, owners, disk, scopeUsage)
-        (self.size, self.isBusy) = (size, isBusy)
+        self.layers = layers
+        self.owners = owners
+        self.disk = disk
+        self.scopeUsage = scopeUsage
+        self.size = size
+        self.isBusy = isBusy
     }
 
     package func run() async {

@@ -80,8 +80,11 @@ extension CacheUsage {
         let usage = directory.diskUsage(isInUse: isInUse)
         self.init(id: id, kind: kind, size: usage.bytes, created: facts.created * Self.second)
         inodes = usage.inodes
-        (lastUsed, useCount, text) = (facts.lastUsed * Self.second, facts.uses, facts.text)
-        (isMutable, self.isInUse) = (true, isInUse)
+        lastUsed = facts.lastUsed * Self.second
+        useCount = facts.uses
+        text = facts.text
+        isMutable = true
+        self.isInUse = isInUse
         owner = policies.owner(of: scope ?? CacheScope(directory.scopePath) ?? .root)
     }
 }

@@ -50,7 +50,8 @@ package final class ImageShare: ImageSharing {
         // A credentials hash allows guessing passwords offline.
         let hashes = fetcher.hasClusterKey ? reader.credentialHashes.map(\.digest).sorted() : []
         var query = Peerbuild_Peer_V1_ImageMessage.Resolve()
-        (query.reference, query.scope) = (reference.description, reader.scope.path)
+        query.reference = reference.description
+        query.scope = reader.scope.path
         query.credentialsHashes = hashes.prefix(ShareMessage.credentialsHashesMax).map { Data($0.bytes) }
         query.usesMirrors = hasMirrors(reference)
         let request = ShareMessage.resolve(query)

@@ -41,7 +41,9 @@ package final class StoreIntegrity: NodeComponent {
     package init(
         stores: NodeStores, records: RecordIndex, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger
     ) throws {
-        (snapshots, blobs, corruption) = (stores.snapshots, stores.blobs, stores.corruption)
+        snapshots = stores.snapshots
+        blobs = stores.blobs
+        corruption = stores.corruption
         log = try VerificationLog(in: stores.records)
         self.records = records
         self.dialer = dialer

@@ -24,7 +24,9 @@ package struct LayerService: NodeComponent {
     private let counters: RuntimeCounters
 
     package init(snapshots: SnapshotStore, integrity: StoreIntegrity, counters: RuntimeCounters) {
-        (self.snapshots, self.integrity, self.counters) = (snapshots, integrity, counters)
+        self.snapshots = snapshots
+        self.integrity = integrity
+        self.counters = counters
     }
 
     package func register(in services: inout PeerServiceRegistry) {

@@ -14,7 +14,9 @@ package struct LeaseRenewal: Sendable {
     let logger: Logger
 
     package init(dialer: any PeerDialer, interval: Duration, logger: Logger) {
-        (self.dialer, self.interval, self.logger) = (dialer, interval, logger)
+        self.dialer = dialer
+        self.interval = interval
+        self.logger = logger
     }
 
     /// Renews the leases of `owner` once, and ends the earlier leases of the `released` owners.

@@ -26,7 +26,8 @@ package struct RecordServer: NodeComponent {
 
     /// `load` returns the numbers of this node's steps.
     package init(records: RecordIndex, load: @escaping @Sendable () -> (running: Int, queued: Int)) {
-        (self.records, self.load) = (records, load)
+        self.records = records
+        self.load = load
     }
 
     package func register(in services: inout PeerServiceRegistry) {
@@ -103,7 +104,8 @@ extension PeerClient {
             $0.keys = [Data(key.digest.bytes)]
             $0.leaseOwner = BuildTraceContext.current?.build ?? ""
             if !lookahead.steps.isEmpty {
-                ($0.lookahead, $0.lookaheadScope) = (PeerMessage.lookahead(lookahead), scope.path)
+                $0.lookahead = PeerMessage.lookahead(lookahead)
+                $0.lookaheadScope = scope.path
             }
         }
         let answer: Peerbuild_Peer_V1_HaveResponse = try await dialer.call(.have, at: peer, request)

@@ -31,7 +31,9 @@ package struct ReplicaReceiver: NodeComponent {
         stores: NodeStores, records: RecordIndex, fetcher: LayerFetcher, cluster: ClusterShell, digests: CacheMapShell
     ) {
         self.stores = stores
-        (self.records, self.fetcher, disk) = (records, fetcher.forReplication, fetcher.disk)
+        self.records = records
+        self.fetcher = fetcher.forReplication
+        disk = fetcher.disk
         self.cluster = cluster
         self.digests = digests
     }
@@ -68,7 +70,8 @@ package struct ReplicaReceiver: NodeComponent {
             outputs: found.result.outputs, created: min(max(0, offer.created), now),
             lastUsed: min(max(0, offer.lastUsed), now), cost: offer.cost.isFinite ? max(0, offer.cost) : 0,
             description: offer.name)
-        (record.lineage, record.scope) = (found.result.lineage, found.scope)
+        record.lineage = found.result.lineage
+        record.scope = found.scope
         // The source has not received the invalidation yet, and there is nothing to store.
         guard record.isBuildSpecific || records.isValid(found, in: found.scope) else { return .init() }
         let aliases = try zip(offer.aliases, offer.aliasReads).map {

@@ -16,8 +16,13 @@ package struct ResultReplication: NodeComponent {
         _ limits: DiskLimits, stores: NodeStores, records: RecordIndex, digests: CacheMapShell, dialer: any PeerDialer,
         counters: RuntimeCounters, logger: Logger
     ) {
-        (self.limits, self.stores, self.records, self.digests) = (limits, stores, records, digests)
-        (self.dialer, self.counters, self.logger) = (dialer, counters, logger)
+        self.limits = limits
+        self.stores = stores
+        self.records = records
+        self.digests = digests
+        self.dialer = dialer
+        self.counters = counters
+        self.logger = logger
     }
 
     package func run() async {

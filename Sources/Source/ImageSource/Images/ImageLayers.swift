@@ -69,6 +69,7 @@ package struct ImageLayers: Sendable {
             return (blob, diffID)
         }
         origins = [BlobOrigin(host: reference.host, repository: reference.repository)]
-        (self.saved, self.download) = (saved, download)
+        self.saved = saved
+        self.download = download
     }
 }

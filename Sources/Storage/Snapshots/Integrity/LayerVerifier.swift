@@ -103,14 +103,16 @@ package struct LayerVerifier: Sendable {
                 guard size <= batchBytes else {
                     if first < index { batches.append(Batch(entries: first..<index, bytes: bytes)) }
                     batches += Self.batches(of: content.pieces, entry: index)
-                    (first, bytes) = (index + 1, 0)
+                    first = index + 1
+                    bytes = 0
                     continue
                 }
                 bytes += size
             }
             guard bytes >= batchBytes else { continue }
             batches.append(Batch(entries: first..<index + 1, bytes: bytes))
-            (first, bytes) = (index + 1, 0)
+            first = index + 1
+            bytes = 0
         }
         let listsRoot = manifest.entries.first?.path.isEmpty != true
         return batches + [Batch(entries: first..<manifest.entries.count, bytes: bytes, listsRoot: listsRoot)]

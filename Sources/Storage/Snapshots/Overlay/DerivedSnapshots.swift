@@ -42,7 +42,8 @@ package struct DerivedSnapshots: Sendable {
         var files: Set<[UInt8]> = []
         func close() throws {
             flat += run.count > 1 ? [try joined(run)] : run
-            (run, files) = ([], [])
+            run = []
+            files = []
         }
         for layer in layers {
             let manifest = try store.manifest(of: layer.id)

@@ -54,7 +54,8 @@ struct LocalChunks: Sendable {
                     || bytes + length > TransferMessage.packBytesMax
             {
                 batches.append(sources[start..<index])
-                (start, bytes) = (index, 0)
+                start = index
+                bytes = 0
             }
             bytes += length
         }

@@ -25,7 +25,9 @@ final class PulledLayer: Sendable {
     private let lease: FileStore.Lease
 
     init(_ manifest: LayerManifest, in directory: String, of store: SnapshotStore) throws(SnapshotError) {
-        (self.manifest, self.directory, self.snapshots) = (manifest, directory, store)
+        self.manifest = manifest
+        self.directory = directory
+        self.snapshots = store
         layer = LayerDirectory(path: directory + "/layer")
         table = ChunkTable(manifest)
         isFresh = access(directory, F_OK) != 0

@@ -5,7 +5,8 @@ package final class ScratchDirectory: Sendable {
 
     /// Creates an empty directory.
     package init(in store: SnapshotStore) throws {
-        (path, remover) = (store.stagingPath(), store.backgroundRemover)
+        path = store.stagingPath()
+        remover = store.backgroundRemover
         try makeDirectory(path)
     }
 

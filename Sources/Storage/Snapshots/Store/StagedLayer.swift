@@ -174,7 +174,8 @@ package final class StagedLayer: Sendable {
         let made = try makeFile()
         try file.buffer.withUnsafeBytes { try made.descriptor.writeSparse($0, at: 0, path) }
         writes.add(Int64(file.buffer.count))
-        (file.spilled, file.buffer) = (made, [])
+        file.spilled = made
+        file.buffer = []
         return made.descriptor
     }
 

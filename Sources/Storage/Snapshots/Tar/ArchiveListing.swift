@@ -54,7 +54,8 @@ extension TarEntry {
     package init(_ entry: LayerEntry, name: [UInt8]) {
         self.init(name: name, kind: .file)
         mode = entry.mode
-        (uid, gid) = (entry.uid, entry.gid)
+        uid = entry.uid
+        gid = entry.gid
         modified = entry.modified
         attributes = entry.attributes
         switch entry.kind {
@@ -64,10 +65,12 @@ extension TarEntry {
         case .symlink(let target): (kind, linkName) = (.symlink, target)
         case .characterDevice(let major, let minor):
             kind = .characterDevice
-            (self.major, self.minor) = (major, minor)
+            self.major = major
+            self.minor = minor
         case .blockDevice(let major, let minor):
             kind = .blockDevice
-            (self.major, self.minor) = (major, minor)
+            self.major = major
+            self.minor = minor
         case .fifo: kind = .fifo
         case .whiteout: break
         }

@@ -94,7 +94,8 @@ package struct LinkMachine {
             return .events([])
         }
         handshake = nil
-        (sealing, opening) = (result.sealing, result.opening)
+        sealing = result.sealing
+        opening = result.opening
         algorithm = result.sealing.algorithm
         key = result.key
         peerVersions = result.peerVersions

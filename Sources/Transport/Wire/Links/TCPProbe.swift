@@ -36,7 +36,8 @@ extension PeerLinks {
             probes[number] = probe
             try probe.dial(address, within: wait, in: self)
             // The probe's callbacks run on this thread, so none of them precedes this line.
-            (probe.onConnected, probe.onFinished) = (connected, finished)
+            probe.onConnected = connected
+            probe.onFinished = finished
             return nil
         } catch {
             probes[number] = nil

@@ -26,7 +26,9 @@ package actor StreamServer {
         links: PeerLinks, bulkMax: Int, queuePolicy: @escaping @Sendable (String) -> QueuePolicy,
         handler: @escaping Handler
     ) {
-        (self.links, self.queuePolicy, self.handler) = (links, queuePolicy, handler)
+        self.links = links
+        self.queuePolicy = queuePolicy
+        self.handler = handler
         slots = ServingSlots(bulkMax: bulkMax)
     }
 
