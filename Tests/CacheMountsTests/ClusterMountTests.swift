@@ -319,7 +319,8 @@ struct ClusterMountTests {
             try await Self.run("echo > a", at: 0, cluster)
             _ = try? await Self.run("echo > b; exit 1", at: 0, cluster)
             #expect(try await Self.run("echo *", at: 0, cluster) == "a b\n")
-            #expect(cluster.nodes[0].stores.snapshots.totals.layers == 1)
+            // The self-test may still have its temporary layer; a snapshot would stay.
+            try await TestCluster.wait("one layer is left") { cluster.nodes[0].stores.snapshots.totals.layers == 1 }
         }
     }
 

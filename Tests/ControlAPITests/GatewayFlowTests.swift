@@ -188,11 +188,9 @@ struct GatewayFlowTests {
     @Test func `a build reference can be reused sequentially but not concurrently`() async throws {
         try await Harness.run { harness in
             let empty = Moby_Buildkit_V1_Frontend_ReturnRequest.with { $0.result = .with { $0.ref = .init() } }
-            for _ in 0..<2 {
+            for round in 1...2 {
                 async let first = harness.control.solve(.with { $0.ref = "b1" })
-                _ = try await harness.bridge.ping(.init(), metadata: Harness.metadata("b1"))
-                let began = harness.backend.builds.count
-                #expect(await eventually { harness.backend.builds.count >= max(1, began) })
+                #expect(await eventually { harness.backend.builds.count == round })
                 let error = await #expect(throws: RPCError.self) {
                     try await harness.control.solve(.with { $0.ref = "b1" })
                 }
