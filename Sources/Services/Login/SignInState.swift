@@ -63,7 +63,8 @@ extension SignInState {
     func sealed(withKeyAt path: String) throws(LoginError) -> Data {
         let key = try Self.key(at: path)
         guard let text = try? JSONEncoder().encode(self) else { throw .unavailable("cannot encode the \(Self.noun)") }
-        var bytes = RandomBytes.make(SealingKey.nonceBytes) + text + [UInt8](repeating: 0, count: SealingKey.tagBytes)
+        var bytes =
+            RandomBytes.make(SealingKey.nonceBytes) + Array(text) + [UInt8](repeating: 0, count: SealingKey.tagBytes)
         let range = SealingKey.nonceBytes..<SealingKey.nonceBytes + text.count
         key.seal(&bytes, range: range, nonceAt: 0, authenticating: Array(Self.noun.utf8))
         return Data(bytes)
