@@ -135,10 +135,13 @@ let package = Package(
         // Encrypted connections between nodes.
         target("ClusterKeys", in: "Sources/Transport", ["ClusterModel"], settings: core),
         target("ReplicatedState", in: "Sources/Transport", ["ClusterModel", "OCI"], settings: core),
-        target("Sodium", in: "Sources/Transport", ["ClusterKeys", "ClusterModel", "COpenSSL", "CSodium"]),
+        target("Sodium", in: "Sources/Transport", ["ClusterKeys", "ClusterModel", "CSodium"]),
         target(
             "Wire", in: "Sources/Transport",
-            ["Admission", "ClusterKeys", "ClusterModel", "IPAddresses", "Sodium", "UVLoop", deque, logging]),
+            [
+                "Admission", "ClusterKeys", "ClusterModel", "COpenSSL", "IPAddresses", "Sodium", "UVLoop", deque,
+                logging,
+            ]),
 
         // Decision logic: no I/O, clock or tasks.
         target("CacheMap", ["ClusterModel", "OCI"], settings: core),
@@ -538,7 +541,7 @@ let package = Package(
                 "Archive", "ArchiveFixtures", "ClusterModel", "ContentStore", "Files", "OCI", "Snapshots", "Tasks",
                 "Transfer",
             ]),
-        tests("SodiumTests", ["ClusterKeys", "Sodium"]),
+        tests("SodiumTests", ["ClusterKeys", "ClusterModel", "Sodium"]),
         tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "SeedFixtures", "Solver", protobuf]),
         tests("SourcePoliciesTests", ["LLB", "SourcePolicies", protobuf]),
         tests("TasksTests", ["Tasks"]),

@@ -18,6 +18,7 @@ internal import Wire
         let near = try await start(keys)
         let far = try await start(keys)
         print(try await Requests.run(from: near, to: far.address, while: Flag(count: 2_000)).text("idle"))
+        print(try await connections(count: 500, near, far))
         for round in 1...rounds {
             print(try await bulk(mebibytes: mebibytes, near, far.address).text("bulk \(round)"))
         }
@@ -36,7 +37,7 @@ internal import Wire
             bind: PeerAddress(host: "127.0.0.1", port: 0), identity: try .generate(), bootID: 1, keys: keys)
         if CommandLine.arguments.contains("inline") { configuration.usesCipherThreads = false }
         if CommandLine.arguments.contains("threads") { configuration.usesCipherThreads = true }
-        if CommandLine.arguments.contains("chacha") { configuration.ciphers = [.chacha20Poly1305] }
+        if CommandLine.arguments.contains("chacha") { configuration.prefersAES = false }
         let links = try PeerLinks(configuration: configuration, logger: Logger(label: "bench"))
         await StreamServer.start(on: links) { service, _, stream in
             do {
@@ -52,6 +53,16 @@ internal import Wire
             }
         }
         return Plane(links: links, address: try await links.start())
+    }
+
+    /// Makes links one after the other, each for one request.
+    private static func connections(count: Int, _ near: Plane, _ far: Plane) async throws -> String {
+        let busy: Double = cpuSeconds()
+        for _ in 0..<count {
+            await near.links.resetLinks(to: far.links.peerID, reason: "benchmark")
+            _ = try await Requests.run(from: near, to: far.address, while: Flag(count: 1))
+        }
+        return "connections: \(Int((cpuSeconds() - busy) / Double(count) * 1e6)) µs of CPU time each"
     }
 
     private static func bulk(mebibytes: Int, _ near: Plane, _ far: PeerAddress) async throws -> Figures {

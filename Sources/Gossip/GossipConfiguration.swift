@@ -9,7 +9,7 @@ package struct GossipConfiguration: Sendable {
     /// The maximum UDP payload after encryption, in bytes; at least 512.
     package var packetLimit = 1_200
     /// The overhead of encryption per datagram, in bytes.
-    package var sealOverheadBytes = 44
+    package var sealOverheadBytes = 52
     /// Unix time minus the monotonic clock, with which all nodes number the periods alike (see `ProbeSchedule`).
     package var wallClockOffset: Duration = .zero
     /// The minimum time from the first accusation to a verdict, in periods.

@@ -91,7 +91,7 @@ struct CorruptBlobTests {
             for holder in holders { try blob.store(at: holder) }
             let fetcher = BlobFetcher(
                 content: bench.fetcher.content, proofs: bench.fetcher.proofs, dialer: bench.puller.cluster,
-                counters: RuntimeCounters(), hasClusterKey: false, logger: bench.fetcher.logger)
+                counters: RuntimeCounters(), logger: bench.fetcher.logger)
             // This fixes the order.
             fetcher.reputation.distrust(bench.second.selfID)
             try await bench.first.whileFrozen {
@@ -270,7 +270,7 @@ private struct Bench: Sendable {
             let dialer = BreakingDialer(cluster.nodes[0].cluster)
             let fetcher = BlobFetcher(
                 content: cluster.nodes[0].parts.blobs, proofs: cluster.nodes[0].loader.index.proofs,
-                dialer: dialer, counters: RuntimeCounters(), hasClusterKey: false, logger: logger)
+                dialer: dialer, counters: RuntimeCounters(), logger: logger)
             try await body(
                 Bench(
                     puller: cluster.nodes[0], first: cluster.nodes[1], second: cluster.nodes[2], dialer: dialer,

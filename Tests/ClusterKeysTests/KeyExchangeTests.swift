@@ -173,14 +173,6 @@ struct KeyExchangeTests {
         #expect(node.ringsRefused == 2 && node.ring == kept)
     }
 
-    @Test func `a node without a cluster key starts no exchange and sets no timer`() {
-        var keyless = node(Ring(entries: [.init(key: .init(1), generation: 1)], mapKey: [], hasClusterKey: false))
-        let effects =
-            keyless.handle(.timer(peers(1...3)), at: Self.moment(1_000))
-            + keyless.handle(.keyMismatch(PeerID(rawValue: 7), Self.address(7)), at: Self.moment(9_000))
-        #expect(requested(effects).isEmpty && wake(effects) == nil)
-    }
-
     // MARK: Commands
 
     @Test func `a command is sent at once and polled every 100 ms until all live members have it`() throws {
@@ -239,18 +231,41 @@ struct KeyExchangeTests {
         #expect(finished(node.handle(.timer([]), at: Self.moment(1_100))) == [nil])
     }
 
-    @Test func `a rotation resumes only with an installed key that was never primary`() throws {
-        for (used, expected) in [(false, UInt64(2)), (true, 7)] {
-            var ring = Ring.of(2)
-            if used {
-                try ring.use(KeyFingerprint(rawValue: 2))
-                try ring.use(KeyFingerprint(rawValue: 1))
-            }
-            var node = node(ring)
-            _ = node.handle(.ordered(token: 4, .rotate(fresh: .init(7))), at: Self.moment(1_000))
-            for turn in Int64(1)...3 { _ = node.handle(.timer([]), at: Self.moment(1_000 + turn * 100)) }
-            #expect(node.ring.serving == [expected])
+    @Test func `a rotation replaces every installed key with the fresh one, also in a full ring`() {
+        var node = node(Ring.of(2, 3, 4))
+        _ = node.handle(.ordered(token: 4, .rotate(fresh: .init(7))), at: Self.moment(1_000))
+        for turn in Int64(1)...3 { _ = node.handle(.timer([]), at: Self.moment(1_000 + turn * 100)) }
+        #expect(node.ring.serving == [7])
+    }
+
+    @Test func `a retired key admits the members that the rotating node knew, at every node`() {
+        let (member, stranger) = (PeerID(rawValue: 1), PeerID(rawValue: 2))
+        let old = KeyFingerprint(rawValue: 1)
+        var other = node()
+        var node = node()
+        _ = node.handle(.membersKnown([member]), at: Self.moment(1_000))
+        _ = node.handle(.ordered(token: 4, .rotate(fresh: .init(7))), at: Self.moment(1_000))
+        for turn in Int64(1)...3 { _ = node.handle(.timer([]), at: Self.moment(1_000 + turn * 100)) }
+        // A node that was down may have met a stranger with the old key.
+        _ = other.handle(.membersKnown([member, stranger]), at: Self.moment(1_000))
+        _ = other.handle(.exchangeRequested(token: 1, node.ring), at: Self.moment(2_000))
+        for var ring in [node.ring, other.ring] {
+            #expect(ring.admits(member, with: old, at: 2))
+            #expect(!ring.admits(stranger, with: old, at: 2))
+            #expect(ring.admits(stranger, with: KeyFingerprint(rawValue: 7), at: 2))
+            #expect(!ring.admits(member, with: old, at: 1 << 40))
+            ring.expire(at: 1 << 40)
+            #expect(ring.formerMembers.isEmpty)
         }
+    }
+
+    @Test func `the member history keeps current members when it is full`() {
+        let ids = (0..<UInt64(MemberHistory.capacity)).map { PeerID(rawValue: $0) }
+        let fresh = PeerID(rawValue: .max)
+        var history = MemberHistory(ids)
+        let changes = [history.record([ids[5]]), history.record([fresh] + ids.suffix(1))]
+        #expect(changes == [false, true])
+        #expect(history.ids == [fresh] + ids.suffix(1) + ids.dropLast(2))
     }
 
     @Test func `a retired key expires without a command`() throws {

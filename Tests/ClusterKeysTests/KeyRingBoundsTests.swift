@@ -7,8 +7,6 @@ import Testing
 struct KeyRingBoundsTests {
     private static func print(_ number: UInt64) -> KeyFingerprint { KeyFingerprint(rawValue: number) }
 
-    private static let keyless = Ring(entries: [.init(key: .init(1), generation: 1)], mapKey: [], hasClusterKey: false)
-
     // MARK: Names
 
     @Test func `fingerprints print as 16 digits and sort numerically`() {
@@ -98,17 +96,6 @@ struct KeyRingBoundsTests {
         let due = ring.expire(at: 70)
         let again = ring.expire(at: 71)
         #expect(!early && due && !again && ring.entries.count == 1)
-    }
-
-    @Test func `a ring without a cluster key refuses commands and merges`() {
-        var ring = Self.keyless
-        #expect(throws: KeyRingError.noKey) { try ring.install(.init(2)) }
-        #expect(throws: KeyRingError.noKey) { try ring.use(Self.print(1)) }
-        #expect(throws: KeyRingError.noKey) { try ring.remove(Self.print(1), graceSeconds: 1, now: 1) }
-        let learnt = ring.merge(.of(2), at: 1, graceSeconds: 1)
-        var secret = Ring.of(2)
-        let taken = secret.merge(Self.keyless, at: 1, graceSeconds: 1)
-        #expect(!learnt && !taken && ring.serving == [1] && secret.mapKey == [7])
     }
 
     // MARK: Hash

@@ -77,7 +77,7 @@ struct KeyRotationTests {
         #expect(machines.nodes.allSatisfy { $0.keySet == machines.nodes[0].keySet })
     }
 
-    @Test func `a step that times out names the lagging members, and a retry resumes with the same key`() throws {
+    @Test func `a step that times out names the lagging members, and a retry removes its key`() throws {
         var machines = Machines(3)
         let old = machines.nodes[0].keySet
         func peers(_ machines: Machines) -> [Rotation.Peer] {
@@ -99,7 +99,7 @@ struct KeyRotationTests {
         machines.handle(.ordered(token: 2, .rotate(fresh: .init(6))), by: 0)
         machines.run(5)
         #expect(machines.finished[0]?.count == 2 && machines.finished[0]?.last == .some(nil))
-        #expect(machines.nodes.allSatisfy { $0.ring.serving == [5] })
+        #expect(machines.nodes.allSatisfy { $0.ring.serving == [6] })
     }
 
     @Test func `a returning member gets the ring when a peer sees its key set or its old key`() {
@@ -147,7 +147,7 @@ struct KeyRotationTests {
         #expect(exchanges(node.handle(.timer(down), at: moment(200))).isEmpty, "the old key is gone")
     }
 
-    @Test func `a command is refused while another runs, or without a cluster key`() {
+    @Test func `a command is refused while another runs, or for a retired key`() {
         var machines = Machines(2)
         machines.handle(.ordered(token: 1, .rotate(fresh: .init(5))), by: 0)
         machines.handle(.ordered(token: 2, .install(.init(6))), by: 0)
@@ -155,14 +155,6 @@ struct KeyRotationTests {
         machines.run(5)
         machines.handle(.ordered(token: 3, .use(KeyFingerprint(rawValue: 1))), by: 0)
         #expect(machines.finished[0]?.last == .ring(.retired(KeyFingerprint(rawValue: 1))))
-        var keyless = Rotation(
-            ring: Ring(entries: [.init(key: .init(1), generation: 1)], mapKey: [], hasClusterKey: false),
-            settings: .init(graceSeconds: 1))
-        let moment = Rotation.Moment(now: .zero, unixSeconds: 1)
-        guard
-            case .finish(_, .ring(.noKey))? = keyless.handle(.ordered(token: 1, .rotate(fresh: .init(2))), at: moment)
-                .first
-        else { return #expect(Bool(false), "an order without a key") }
     }
 
     @Test func `a rotation removes nothing if a newer command made a replaced key primary`() throws {

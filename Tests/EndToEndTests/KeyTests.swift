@@ -46,6 +46,86 @@ extension EndToEnd {
             }
         }
 
+        /// Starts a node that must not be able to join `seed`, and stops it.
+        private static func expectRefused(
+            by seed: TestNode, keyFile: String?, launcher: [String] = [], in workspace: Workspace
+        ) async throws {
+            let name = "stranger-\(UUID().uuidString.prefix(4).lowercased())"
+            let stranger = try TestNode(
+                name, in: workspace, join: [try await seed.peerAddress()], keyFile: keyFile, slots: 0,
+                launcher: launcher)
+            try await stranger.start()
+            try await eventually("\(name) is refused", within: 60, state: { stranger.log }) {
+                stranger.log.contains("refuses this node")
+            }
+            #expect(try await seed.status().state(of: name) == nil)
+            try await stranger.stop()
+        }
+
+        @Test func `after a rotation, only the written key admits a new node, and a member that left returns`()
+            async throws
+        {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b"], in: workspace)
+                let (a, b) = (try cluster["a"], try cluster["b"])
+                let (old, new) = (workspace.path + "/key", workspace.path + "/new-key")
+                // After its own restart, gossip at a no longer knows b.
+                try await b.stop()
+                try await a.stop()
+                try await a.start()
+                let notes = try workspace.write("notes", to: "notes", mode: 0o600)
+                #expect(try await a.command(["keys", "rotate", "--out", notes]).status == 64)
+                #expect(try await a.command(["keys", "rotate", "--out", workspace.path + "/no/key"]).status == 1)
+                #expect(try await Self.keys(a).count == 1)
+                #expect(try await a.command(["keys", "rotate", "--out", new]).status == 0)
+                try await Self.expectRefused(by: a, keyFile: old, in: workspace)
+
+                let seeds = [try await a.peerAddress()]
+                for node in [
+                    try TestNode("b", in: workspace, join: seeds, keyFile: old),
+                    try TestNode("new", in: workspace, join: seeds, keyFile: new),
+                ] {
+                    try await node.start()
+                    try await a.waitForMember(node.name, "alive", within: 60)
+                    try await eventually("\(node.name) has the ring", within: 60) {
+                        try await Self.keys(node).map(\.state) == ["seals", "retired"]
+                    }
+                    try await node.stop()
+                }
+            }
+        }
+
+        @Test func `a replaced key admits nobody, not even a former member`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b"], in: workspace)
+                for node in cluster.nodes { try await node.stop() }
+                let a = try TestNode(
+                    "a", in: workspace, keyFile: try await TestCluster.writeKey(in: workspace, as: "new-key"))
+                try await a.start()
+                #expect(try await Self.keys(a).count == 1)
+                let b = try TestNode(
+                    "b", in: workspace, join: [try await a.peerAddress()], keyFile: workspace.path + "/key")
+                try await b.start()
+                try await eventually("b is refused", within: 60, state: { b.log }) {
+                    b.log.contains("refuses this node")
+                }
+                #expect(try await a.status().alive == ["a"])
+            }
+        }
+
+        @Test func `without a key file, only the nodes of the same account join`() async throws {
+            try await withWorkspace { workspace in
+                let a = try TestNode("a", in: workspace, keyFile: nil)
+                try await a.start()
+                let own = try TestNode("own", in: workspace, join: [try await a.peerAddress()], keyFile: nil)
+                try await own.start()
+                try await a.waitForMember("own", "alive", within: 60)
+                #expect(try await a.command(["keys", "rotate"]).errors.contains("--cluster-key-file"))
+                let user = try await OrdinaryUser(in: workspace)
+                try await Self.expectRefused(by: a, keyFile: nil, launcher: user.launcher, in: workspace)
+            }
+        }
+
         @Test func `partitions that both rotated their keys converge on one key after healing`() async throws {
             try await withWorkspace { workspace in
                 let names = ["a", "b", "c", "d"]

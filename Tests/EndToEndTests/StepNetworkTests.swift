@@ -140,7 +140,9 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a step cannot join a keyless cluster, and the next node cleans up a killed node's network`()
+        @Test
+        func
+            `a step reaches the node's ports only on the host's network, and the next node cleans up a killed node's network`()
             async throws
         {
             try await withWorkspace { workspace in

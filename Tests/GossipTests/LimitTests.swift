@@ -142,7 +142,7 @@ struct LimitTests {
     func `the longest records exactly fill a datagram of the packet limit`(limit: Int) throws {
         var configuration = GossipConfiguration()
         configuration.packetLimit = limit
-        let plaintext = limit - 44
+        let plaintext = limit - 52
         var bench = try Bench(configuration: configuration, peers: [2])
         #expect(configuration.datagramBytesMax == plaintext)
         #expect(bench.node.publishBytesMax == min(1_000, plaintext - 23))

@@ -141,7 +141,7 @@ struct RepairTests {
         // 65 statuses of 21 bytes, plus index, count and frame.
         for (more, isByStream) in [(0, false), (-1, true)] {
             var configuration = GossipConfiguration()
-            configuration.packetLimit = 44 + 3 + 4 + 65 * 21 + more
+            configuration.packetLimit = 52 + 3 + 4 + 65 * 21 + more
             var bench = try Bench(configuration: configuration)
             // A bucket other than this node's own.
             let index = (Buckets.index(of: Bench.id, count: 16) + 1) % 16
@@ -283,8 +283,8 @@ struct RepairTests {
             #expect(try records(effects).count == 16)
             let sizes = effects.compactMap { if case .send(let bytes, _) = $0 { bytes.count } else { nil } }
             let record = GossipCodec.encode(.alive(Bench.alive(20))).count
-            #expect(sizes.allSatisfy { $0 <= limit - 44 })
-            #expect(sizes.dropLast().allSatisfy { $0 > limit - 44 - record }, "\(sizes)")
+            #expect(sizes.allSatisfy { $0 <= limit - 52 })
+            #expect(sizes.dropLast().allSatisfy { $0 > limit - 52 - record }, "\(sizes)")
         }
     }
 
@@ -292,7 +292,7 @@ struct RepairTests {
         let record = GossipCodec.encode(.alive(Bench.alive(2))).count
         for more in [0, -1] {
             var configuration = GossipConfiguration()
-            configuration.packetLimit = 44 + 13 * record + more
+            configuration.packetLimit = 52 + 13 * record + more
             var bench = try Bench(configuration: configuration, peers: Array(2...9))
             let ids = (0..<16).map { PeerID(rawValue: 2 + UInt64($0) % 8) }
             let effects = bench.receive([.want(ids)], from: 2)

@@ -17,60 +17,54 @@ struct AccessTokenSignerTests {
         token = try AccessToken(for: .unauthenticatedAdmin, scope: .root, repositories: [], seconds: 60, at: 0)
     }
 
-    private func signer(_ ring: ClusterKeyRing, cluster: String = "default") throws -> AccessTokenSigner {
-        try AccessTokenSigner(clusterName: cluster) { ring }
+    private func signer(_ ring: ClusterKeyRing, cluster: String = "default") -> AccessTokenSigner {
+        AccessTokenSigner(clusterName: cluster) { ring }
     }
 
-    @Test func `every node accepts tokens from before and after a key rotation`() async throws {
+    @Test func `after a key rotation, every node accepts only the tokens of the new key`() async throws {
         let ring = ClusterKeyRing(primary: try .generate())
         try await TestCluster.with(2, keys: { _ in ring }) { [token] cluster in
             let before = try cluster.nodes[0].signToken(token, for: .pull)
-            _ = try await cluster.nodes[0].changeKeys(.rotate)
+            _ = try await cluster.nodes[0].changeKeys(.rotate(nil))
             let after = try cluster.nodes[0].signToken(token, for: .pull)
             #expect(after != before)
-            #expect(cluster.nodes[1].verifyToken(before, for: .pull) == token)
+            #expect(cluster.nodes[1].verifyToken(before, for: .pull) == nil)
             #expect(cluster.nodes[1].verifyToken(after, for: .pull) == token)
         }
     }
 
-    @Test func `a token ends with the grace period of its key`() throws {
+    @Test func `a token lasts while its key is installed, and not during the grace period`() throws {
         let (old, new) = (try ClusterKey.generate(), try ClusterKey.generate())
         var ring = ClusterKeyRing(primary: old, others: [new])
         let text = try signer(ring).sign(token, for: .pull)
         try ring.use(new.fingerprint)
-        try ring.remove(old.fingerprint, graceSeconds: 10, now: 0)
-        #expect(try signer(ring).verify(text, for: .pull, at: 9) == token)
-        #expect(try signer(ring).verify(text, for: .pull, at: 10) == nil)
+        #expect(signer(ring).verify(text, for: .pull) == token)
+        try ring.remove(old.fingerprint, graceSeconds: .max, now: 0)
+        #expect(signer(ring).verify(text, for: .pull) == nil)
     }
 
     @Test func `a token is refused by other clusters, and after any change`() throws {
         let ring = ClusterKeyRing(primary: try .generate())
-        let own = try signer(ring)
+        let own = signer(ring)
         let text = try own.sign(token, for: .pull)
-        #expect(try signer(ring, cluster: "other").verify(text, for: .pull, at: 0) == nil)
-        #expect(try signer(ClusterKeyRing(primary: try .generate())).verify(text, for: .pull, at: 0) == nil)
+        #expect(signer(ring, cluster: "other").verify(text, for: .pull) == nil)
+        #expect(try signer(ClusterKeyRing(primary: try .generate())).verify(text, for: .pull) == nil)
         // The last group of base64 has padding bits.
         for index in text.indices.dropLast(4) {
             var changed = text
             changed.replaceSubrange(index...index, with: text[index] == "A" ? "B" : "A")
-            #expect(own.verify(changed, for: .pull, at: 0) == nil)
-            #expect(own.verify(String(text[..<index]), for: .pull, at: 0) == nil)
+            #expect(own.verify(changed, for: .pull) == nil)
+            #expect(own.verify(String(text[..<index]), for: .pull) == nil)
         }
     }
 
     @Test func `a token is valid for one purpose, also with the prefix of the other`() throws {
         let own = try signer(ClusterKeyRing(primary: try .generate()))
         let (pull, dashboard) = (try own.sign(token, for: .pull), try own.sign(token, for: .dashboard))
-        #expect(own.verify(dashboard, for: .dashboard, at: 0) == token)
+        #expect(own.verify(dashboard, for: .dashboard) == token)
         for text in [dashboard, "pbt1_" + dashboard.dropFirst(5)] {
-            #expect(own.verify(text, for: .pull, at: 0) == nil)
+            #expect(own.verify(text, for: .pull) == nil)
         }
-        for text in [pull, "pbd1_" + pull.dropFirst(5)] { #expect(own.verify(text, for: .dashboard, at: 0) == nil) }
-    }
-
-    @Test func `the public default key signs no token`() throws {
-        let (first, second) = (try signer(try .withoutKey()), try signer(try .withoutKey()))
-        #expect(first.verify(try first.sign(token, for: .pull), for: .pull, at: 0) == token)
-        #expect(first.verify(try second.sign(token, for: .pull), for: .pull, at: 0) == nil)
+        for text in [pull, "pbd1_" + pull.dropFirst(5)] { #expect(own.verify(text, for: .dashboard) == nil) }
     }
 }

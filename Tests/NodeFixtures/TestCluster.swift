@@ -28,19 +28,21 @@ struct TestCluster: Sendable {
 
     /// Runs `body` with a cluster of `count` nodes, and shuts it down afterwards.
     static func with(
-        _ count: Int, slots: Int = 2, keys: (Int) throws -> ClusterKeyRing = { _ in try .withoutKey() },
+        _ count: Int, slots: Int = 2, keys: (Int) throws -> ClusterKeyRing? = { _ in nil },
         change: (inout NodeConfiguration) -> Void = { _ in }, _ body: @Sendable (TestCluster) async throws -> Void
     ) async throws {
         let root = NSTemporaryDirectory() + "peerbuild-nodes-\(UUID().uuidString)"
         defer { try? FileManager.default.removeItem(atPath: root) }
         try makeContext(root + "/context")
         var nodes: [Node] = []
+        let accountKey = try ClusterKey.generate()
         let logs = (0..<count).map { _ in LogLines() }
         for number in 0..<count {
             var parameters = NodeConfiguration()
             (parameters.name, parameters.root) = ("n\(number)", "\(root)/n\(number)")
             parameters.cluster.bind.port = 0
             parameters.process.keys = try keys(number)
+            parameters.process.accountKey = accountKey
             parameters.worker.slots = slots
             parameters.httpLimits.retryTimeout = .seconds(1)
             parameters.process.randomSeed = UInt64(number)

@@ -60,7 +60,6 @@ import Testing
         ([confinement: confinement + "\nlabels = { pool = 'untrusted' }"], "has the CA's key and runs"),
         ([confinement: "", key: "", "\"auto\"": "'host'"], "it refuses untrusted steps"),
         ([confinement: "", key: "", "\"auto\"": "'auto'\nallow-cloud-metadata = true"], "cloud credentials"),
-        ([#"key-file = "cluster""#: ""], "without a cluster key"),
         (["\"none\"": "'read'"], "gets the role read in the root scope"),
         (["\"shop/{branch}\"": "'/'"], "login.rule number 1 gives its jobs the root scope"),
         (["slots = 4": "entitlements = ['security.insecure']"], "gives untrusted builds entitlements"),

@@ -1,5 +1,5 @@
 import ClusterKeys
-import Foundation
+import ClusterModel
 import Testing
 
 @testable import Sodium
@@ -53,8 +53,6 @@ import Testing
         #expect(throws: KeyRingError.unknown("zz")) { try ring.key(named: "zz") }
         #expect(try ring.key(named: "\(keys[4].fingerprint)".uppercased()) == keys[4].fingerprint)
         #expect(throws: KeyRingError.unknown("")) { try ring.key(named: "") }
-        let keyless = try ClusterKeyRing.withoutKey()
-        #expect(throws: KeyRingError.noKey) { try Self.after(keyless) { try $0.install(keys[0]) } }
     }
 
     @Test func `two partitions that both rotated agree after a merge`() throws {
@@ -146,34 +144,10 @@ import Testing
             #expect(throws: KeyRingError.self) { try ClusterKeyRing(decoding: Array(bytes[..<count])) }
         }
         #expect(throws: KeyRingError.self) { try ClusterKeyRing(decoding: bytes + [0]) }
+        try ring.remove(keys[0].fingerprint, graceSeconds: 50, now: 5, members: [PeerID(rawValue: 7)])
+        #expect(try ClusterKeyRing(decoding: ring.encoded()).formerMembers == [PeerID(rawValue: 7)])
+        #expect(throws: KeyRingError.self) { try ClusterKeyRing(decoding: ring.encoded().dropLast()) }
         #expect(throws: KeyRingError.self) { try ClusterKeyRing(decoding: [UInt8](repeating: 0, count: 5_000)) }
-    }
-
-    @Test func `a restart keeps the ring, and a new key in the key file becomes primary`() throws {
-        let directory = FileManager.default.temporaryDirectory.appendingPathComponent(
-            "ring-\(UInt64.random(in: 0 ... .max))")
-        try FileManager.default.createDirectory(at: directory, withIntermediateDirectories: true)
-        defer { try? FileManager.default.removeItem(at: directory) }
-        let path = directory.appendingPathComponent("keyring").path
-        let keys = try Self.keys(3)
-        let file = ClusterKeyRing(primary: keys[0])
-        #expect(try ClusterKeyRing.atStart(keyFile: file, kept: path, now: 1) == file)
-        var ring = file
-        try ring.install(keys[1])
-        try ring.use(keys[1].fingerprint)
-        try ring.remove(keys[0].fingerprint, graceSeconds: 10, now: 1)
-        try ring.keep(at: path)
-        let mode = try FileManager.default.attributesOfItem(atPath: path)[.posixPermissions] as? Int
-        #expect(mode == 0o600)
-        #expect(try ClusterKeyRing.atStart(keyFile: file, kept: path, now: 2) == ring)
-        // The grace period continues while the node is down, and the file's old key stays removed.
-        let later = try ClusterKeyRing.atStart(keyFile: file, kept: path, now: 11)
-        #expect(later.keys.map(\.fingerprint) == [keys[1].fingerprint])
-        let changed = try ClusterKeyRing.atStart(keyFile: ClusterKeyRing(primary: keys[2]), kept: path, now: 11)
-        #expect(changed.primary.fingerprint == keys[2].fingerprint && changed.keys.count == 2)
-        try FileManager.default.setAttributes([.posixPermissions: 0o644], ofItemAtPath: path)
-        #expect(throws: SodiumError.self) { try ClusterKeyRing.atStart(keyFile: file, kept: path, now: 2) }
-        #expect(!"\(KeyRingError.full(keysMax: 4))\(keys[0].fingerprint)".contains(keys[0].base64))
     }
 }
 

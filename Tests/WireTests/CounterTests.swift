@@ -68,8 +68,8 @@ extension PeerLinks {
             try await right.links.sendDatagram([4], to: left.address)
             await eventually("the answer is there") { await left.links.counters().datagramsIn == 1 }
             let (near, far) = (await left.links.counters(), await right.links.counters())
-            #expect(near.datagramsOut == 1 && near.datagramBytesOut == 1_200 && near.datagramBytesIn == 45)
-            #expect(far.datagramsOut == 1 && far.datagramBytesOut == 45 && far.datagramBytesIn == 1_200)
+            #expect(near.datagramsOut == 1 && near.datagramBytesOut == 1_200 && near.datagramBytesIn == 53)
+            #expect(far.datagramsOut == 1 && far.datagramBytesOut == 53 && far.datagramBytesIn == 1_200)
             let isTaken = try await left.links.sendDatagram([1], to: PeerAddress(host: "nobody", port: 1))
             #expect(!isTaken)
             let after = await left.links.counters()
@@ -96,21 +96,6 @@ extension PeerLinks {
             await eventually("as much as it likes") { await left.links.counters().datagramsIn == 2 }
             #expect(await right.links.counters().dropped(.unvalidated) == 2)
         }
-    }
-
-    @Test func `packets under a retired key are accepted and counted, and reveal the sender's key`() async throws {
-        let (old, new) = (try ClusterKey.generate(), try ClusterKey.generate())
-        var ring = ClusterKeyRing(primary: new, others: [old])
-        try ring.remove(old.fingerprint, graceSeconds: 3_600, now: PeerLinks.unixSeconds)
-        let left = try await TestNode.start(keys: ClusterKeyRing(primary: old))
-        let right = try await TestNode.start(keys: ring)
-        for _ in 0..<3 { try await left.links.sendDatagram([1], to: right.address) }
-        await eventually("taken") { await right.links.counters().datagramsIn == 3 }
-        #expect(await right.links.counters().datagramsUnderRetiredKey == 3)
-        let notice = await right.links.keyMismatches.first { _ in true }
-        #expect(notice == KeyMismatch(peer: left.links.peerID, address: left.address))
-        await left.stop()
-        await right.stop()
     }
 
     @Test func `a key mismatch is reported once per peer in two seconds`() async throws {

@@ -120,7 +120,7 @@ import Testing
             #expect(!streams.hasCapacity(id))
             var writable = 0
             var allowance = Int.max
-            let block = ByteBlock(capacity: WireLimits.recordTextBytesMax)
+            let block = ByteBlock(capacity: WireLimits.frameBytesMax)
             for _ in 0..<10 {
                 var writer = FrameWriter(block.start, capacity: block.capacity)
                 writable += streams.fill(&writer, bulkAllowance: &allowance).count { $0 == .writable(stream: id) }
@@ -156,7 +156,7 @@ import Testing
         let id = try sender.open(service: "x", priority: .prefetch)
         _ = sender.send([UInt8](repeating: 1, count: 200_000), on: id)
         var allowance = 1_000_000
-        let block = ByteBlock(capacity: WireLimits.recordTextBytesMax)
+        let block = ByteBlock(capacity: WireLimits.frameBytesMax)
         var writer = FrameWriter(block.start, capacity: block.capacity)
         _ = sender.fill(&writer, bulkAllowance: &allowance)
         #expect((60_000...65_536).contains(1_000_000 - allowance))

@@ -161,14 +161,14 @@ actor RawSocket {
             let longest = [UInt8](repeating: 7, count: 8_900)
             try await left.links.sendDatagram(longest, to: right.address)
             #expect(await right.links.datagrams.next()?.bytes == longest)
-            #expect(1_200 - DatagramCipher.overhead == 1_156)
+            #expect(1_200 - DatagramCipher.overhead == 1_148)
         }
     }
 
     @Test func `a port in use is reported with its address`() async throws {
-        let node = try await TestNode.start(keys: try .withoutKey())
+        let node = try await TestNode.start(keys: ClusterKeyRing(primary: try .generate()))
         let configuration = PeerLinkConfiguration(
-            bind: node.address, identity: try .generate(), bootID: 1, keys: try .withoutKey())
+            bind: node.address, identity: try .generate(), bootID: 1, keys: ClusterKeyRing(primary: try .generate()))
         let second = try PeerLinks(configuration: configuration, logger: .init(label: "test"))
         await #expect {
             _ = try await second.start()

@@ -53,12 +53,12 @@ import Testing
         let ring = ClusterKeyRing(primary: try .generate())
         var (sender, receiver) = try (Self.seal(ring), Self.seal(ring, node: 2))
         var packet = sender.seal([1, 2], for: nil)
-        for first in [0x00, 0x20, 0xF0, 0x14, 0x18, 0x1F] as [UInt8] {
+        for first in [0x00, 0x10, 0x20, 0xF0, 0x34, 0x38, 0x3F] as [UInt8] {
             packet[0] = first
             let found = Self.open(&receiver, packet)
             #expect(found == .dropped(.unknownVersion), "\(first)")
         }
-        for first in [0x11, 0x12, 0x13] as [UInt8] {
+        for first in [0x31, 0x32, 0x33] as [UInt8] {
             packet[0] = first
             let found = Self.open(&receiver, packet)
             #expect(found == .dropped(.forged), "\(first)")
@@ -117,7 +117,7 @@ import Testing
             bytes[0] |= 2
             let header = bytes + Array("c".utf8) + [UInt8](repeating: 0, count: 16)
             bytes += plain + [UInt8](repeating: 0, count: SealingKey.tagBytes)
-            sealing.seal(&bytes, range: 28..<28 + plain.count, nonceAt: 4, authenticating: header)
+            sealing.seal(&bytes, range: 36..<36 + plain.count, nonceAt: 12, authenticating: header)
             return bytes
         }
         do { let found = Self.fields(&receiver, packet([7, 0x80, 0, 0])); #expect(found != nil) }
@@ -129,9 +129,9 @@ import Testing
 
     @Test func `a packet is padded to exactly the requested size`() throws {
         var sender = try Self.seal(ClusterKeyRing(primary: .generate()))
-        for (count, padded, flags) in [(100, 145, 2), (100, 144, 0), (100, 143, 0), (0, 0, 0)] as [(Int, Int, UInt8)] {
+        for (count, padded, flags) in [(100, 153, 2), (100, 152, 0), (100, 151, 0), (0, 0, 0)] as [(Int, Int, UInt8)] {
             let packet = sender.seal([UInt8](repeating: 9, count: count), for: nil, paddedTo: padded)
-            #expect(packet.count == max(padded, count + 44) && packet[0] == 0x10 | flags)
+            #expect(packet.count == max(padded, count + 52) && packet[0] == 0x30 | flags)
         }
     }
 

@@ -31,13 +31,13 @@ private struct Ends {
         return cause
     }
 
-    @Test(arguments: [0, 1, 13, 468, 1_156, 8_900]) func `the envelope adds 44 bytes and returns the plaintext`(
+    @Test(arguments: [0, 1, 13, 468, 1_148, 8_900]) func `the envelope adds 52 bytes and returns the plaintext`(
         _ count: Int
     ) throws {
         var ends = try Ends(ClusterKeyRing(primary: .generate()))
         let bytes = (0..<count).map { UInt8(truncatingIfNeeded: $0) }
         let packet = ends.sender.seal(bytes, for: Ends.receiver)
-        #expect(packet.count == count + 44)
+        #expect(packet.count == count + 52)
         do { let found = Self.opened(&ends.receiver, packet); #expect(found == bytes) }
     }
 
@@ -48,26 +48,20 @@ private struct Ends {
             #expect(packet.count == 1_200)
             do { let found = Self.opened(&ends.receiver, packet); #expect(found == bytes) }
         }
-        let full = ends.sender.seal([UInt8](repeating: 1, count: 1_156), for: nil, paddedTo: 1_200)
+        let full = ends.sender.seal([UInt8](repeating: 1, count: 1_148), for: nil, paddedTo: 1_200)
         #expect(full.count == 1_200)
     }
 
-    @Test func `a nonce is never reused, even when keys change`() throws {
-        let old = try ClusterKey.generate()
-        var ring = ClusterKeyRing(primary: old)
-        var seal = try DatagramCipher(keys: ring, clusterName: "c", node: 1, bootID: 10)
+    @Test func `copies of a process, as from a VM snapshot, use different nonces`() throws {
+        let original = try Ends(ClusterKeyRing(primary: .generate())).sender
         var nonces: Set<[UInt8]> = []
-        for number in 0..<3_000 {
-            if number == 1_000 {
-                let fresh = try ClusterKey.generate()
-                try ring.install(fresh)
-                try ring.use(fresh.fingerprint)
-                try seal.replaceKeys(ring)
+        for _ in 0..<100 {
+            var copy = original
+            for _ in 0..<10 {
+                nonces.insert(Array(copy.seal([1], for: nil)[DatagramCipher.nonceOffset..<DatagramCipher.headerBytes]))
             }
-            if number == 2_000 { try seal.replaceKeys(ClusterKeyRing(primary: old)) }
-            nonces.insert(Array(seal.seal([1], for: nil)[4..<28]))
         }
-        #expect(nonces.count == 3_000)
+        #expect(nonces.count == 1_000)
     }
 
     @Test func `a bound packet decrypts only at its receiver, and not after a restart`() throws {
@@ -86,10 +80,10 @@ private struct Ends {
     @Test func `each dropped packet has the right cause`() throws {
         var ends = try Ends(ClusterKeyRing(primary: .generate()))
         let packet = ends.sender.seal([1, 2, 3], for: nil)
-        do { let found = Self.cause(&ends.receiver, Array(packet[..<43])); #expect(found == .truncated) }
+        do { let found = Self.cause(&ends.receiver, Array(packet[..<51])); #expect(found == .truncated) }
         do { let found = Self.cause(&ends.receiver, []); #expect(found == .truncated) }
         do {
-            let found = Self.cause(&ends.receiver, [UInt8](repeating: 0x10, count: 8_945)); #expect(found == .oversized)
+            let found = Self.cause(&ends.receiver, [UInt8](repeating: 0x30, count: 8_953)); #expect(found == .oversized)
         }
         for index in packet.indices {
             for bit in 0..<8 {
@@ -102,7 +96,7 @@ private struct Ends {
                     cause.map(expected.contains) == true, "byte \(index) bit \(bit): \(cause.map(\.rawValue) ?? "-")")
             }
             let cut = Self.cause(&ends.receiver, Array(packet[..<index]))
-            #expect(cut == (index < 44 ? .truncated : .forged))
+            #expect(cut == (index < 52 ? .truncated : .forged))
         }
         var strange = try Ends(ClusterKeyRing(primary: .generate()))
         do { let found = Self.cause(&strange.receiver, packet); #expect(found == .foreign) }

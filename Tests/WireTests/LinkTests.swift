@@ -4,12 +4,11 @@ import Testing
 import Wire
 
 @Suite(.serialized) struct `Links under load` {
-    @Test(arguments: [true, false], RecordAlgorithm.available)
-    func `bulk data arrives intact in both directions at once`(_ threads: Bool, _ cipher: RecordAlgorithm) async throws
-    {
+    @Test(arguments: [true, false], [true, false])
+    func `bulk data arrives intact in both directions at once`(_ threads: Bool, _ usesAES: Bool) async throws {
         try await withPair {
             $0.usesCipherThreads = threads
-            $0.ciphers = [cipher]
+            $0.prefersAES = usesAES
         } _: { left, right in
             try await withThrowingTaskGroup(of: Void.self) { group in
                 for number in 0..<6 {
@@ -31,7 +30,7 @@ import Wire
                 try await group.waitForAll()
             }
             let reports = await left.links.linkReports()
-            #expect(reports.allSatisfy { $0.cipher == cipher.description })
+            #expect(reports.allSatisfy { $0.cipher.contains("AES") == usesAES })
             let counters = await left.links.counters()
             #expect(counters.recordsOut > 0 && counters.recordsIn > 0 && counters.linksBroken == 0)
         }
@@ -157,7 +156,9 @@ import Wire
             try await stream.send([1])
             #expect(try await stream.receive() == [1])
         }
-        for rotated in [current, node] { try await rotated.links.replaceKeys(ClusterKeyRing(primary: new)) }
+        for ring in [ClusterKeyRing(primary: old, others: [new]), ClusterKeyRing(primary: new)] {
+            for rotated in [current, node] { try await rotated.links.replaceKeys(ring) }
+        }
         let addresses = [outdated.links.peerID: outdated.address, current.links.peerID: current.address]
         await node.links.closeLinksOfRemovedKeys(addresses: addresses, attempts: 3, interval: .seconds(1))
         await #expect(throws: WireError.self) { _ = try await lost.receive() }

@@ -24,8 +24,8 @@ extension LinkMachine {
         var records: [[UInt8]] = []
         var position = 0
         while position < bytes.count {
-            let length = bytes[position..<position + RecordCipher.lengthBytes].reduce(0) { $0 << 8 | Int($1) }
-            let end = position + RecordCipher.lengthBytes + length
+            // RFC 8446 §5.1: type, version and a length of two bytes.
+            let end = position + 5 + (Int(bytes[position + 3]) << 8 | Int(bytes[position + 4]))
             records.append(Array(bytes[position..<end]))
             position = end
         }
@@ -41,7 +41,7 @@ extension StreamMultiplexer {
     /// The pending frames, as the plaintext of one record.
     mutating func fill(bulkAllowance: Int = .max) -> [UInt8] {
         var allowance = bulkAllowance
-        let block = ByteBlock(capacity: WireLimits.recordTextBytesMax)
+        let block = ByteBlock(capacity: WireLimits.frameBytesMax)
         var writer = FrameWriter(block.start, capacity: block.capacity)
         _ = fill(&writer, bulkAllowance: &allowance)
         return [UInt8](block.bytes(0..<writer.count))

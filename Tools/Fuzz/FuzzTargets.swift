@@ -48,8 +48,9 @@ enum FuzzTargets {
                 guard wire.openDatagram(bytes) else { throw Refused() }
             },
             .crashOnly("handshake hello", corpus: wire.hellos) { try link.hello($0) },
-            .crashOnly("handshake reply", corpus: wire.replies) { try link.reply($0) },
-            .crashOnly("handshake proof", corpus: wire.proofs) { try link.proof($0) },
+            .crashOnly("handshake proof", corpus: wire.proofs) { bytes in
+                guard link.isProof(bytes) else { throw Refused() }
+            },
             .crashOnly("link frames", corpus: wire.records) { try link.frames($0) },
             .crashOnly("multicast DNS", corpus: linkMessages) { _ = try DNSMessage(decoding: $0) },
         ]

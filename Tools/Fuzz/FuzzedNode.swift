@@ -10,7 +10,6 @@ internal import History
 internal import Interfaces
 internal import LLB
 internal import Protos
-internal import Sodium
 internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
@@ -80,7 +79,6 @@ final class FuzzedNode: Sendable {
     private init(root: String) async throws {
         var settings = NodeConfiguration()
         settings.root = root
-        settings.process.keys = try .withoutKey()
         settings.worker.networkMode = .none
         settings.httpLimits.retryTimeout = .zero
         settings.history.age = .zero

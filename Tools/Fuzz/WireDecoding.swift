@@ -7,18 +7,16 @@ struct WireDecoding {
     /// Valid datagrams, handshake messages and records, as the corpus.
     private(set) var datagrams: [[UInt8]] = []
     private(set) var hellos: [[UInt8]] = []
-    private(set) var replies: [[UInt8]] = []
     private(set) var proofs: [[UInt8]] = []
     private(set) var records: [[UInt8]] = []
     private var seal: DatagramCipher
-    /// Machines that wait for a hello, for a reply and for a proof; each input is given to a copy.
-    private let listening: LinkMachine
-    private let dialing: LinkMachine
-    private let proving: LinkMachine
+    private let ring: ClusterKeyRing
+    private let identities: [NodeIdentity]
+    private static let exportedValue: [UInt8] = [UInt8](repeating: 9, count: 32)
 
     init() throws {
-        let ring = ClusterKeyRing(primary: try .generate(), others: [try .generate()])
-        let identities = [try NodeIdentity.generate(), try NodeIdentity.generate()]
+        ring = ClusterKeyRing(primary: try .generate(), others: [try .generate()])
+        identities = [try NodeIdentity.generate(), try NodeIdentity.generate()]
         seal = try DatagramCipher(keys: ring, clusterName: "fuzz", node: identities[1].id, bootID: 7)
         var sender = try DatagramCipher(keys: ring, clusterName: "fuzz", node: identities[0].id, bootID: 7)
         for (bound, padding) in [(false, 0), (true, 0), (false, 512)] {
@@ -26,15 +24,10 @@ struct WireDecoding {
             datagrams.append(sender.seal([UInt8](repeating: 5, count: 60), for: receiver, paddedTo: padding))
         }
         var dialer = try Self.machine(.dialer, ring, identities[0])
-        var listener = try Self.machine(.listener, ring, identities[1])
-        listening = listener
         hellos.append(dialer.takeHandshakeOutput())
-        dialing = dialer
-        _ = try listener.receive(hellos[0])
-        replies.append(listener.takeHandshakeOutput())
-        proving = listener
-        _ = try dialer.receive(replies[0])
-        proofs.append(dialer.takeHandshakeOutput())
+        let proof = IdentityProof(
+            protocolNumber: PeerProtocol.number, role: .dialer, publicKey: identities[0].publicKey, bootID: 7)
+        proofs.append(proof.signed(by: identities[0], exportedValue: Self.exportedValue))
         records.append(Self.record())
     }
 
@@ -70,27 +63,18 @@ struct WireDecoding {
 
     /// Gives bytes to a listener that waits for a hello.
     func hello(_ bytes: [UInt8]) throws {
-        var listener = listening
+        var listener = try Self.machine(.listener, ring, identities[1])
         _ = try listener.receive(bytes)
     }
 
-    /// Gives bytes to a dialer that waits for the listener's proof.
-    func reply(_ bytes: [UInt8]) throws {
-        var dialer = dialing
-        _ = try dialer.receive(bytes)
-    }
-
-    /// Gives bytes to a listener that waits for the dialer's proof.
-    func proof(_ bytes: [UInt8]) throws {
-        var listener = proving
-        _ = try listener.receive(bytes)
-    }
+    /// Returns whether decrypted bytes prove an identity.
+    func isProof(_ bytes: [UInt8]) -> Bool { IdentityProof(verifying: bytes, exportedValue: Self.exportedValue) != nil }
 
     /// Gives a decrypted record to a new multiplexer and lets it answer.
     func frames(_ bytes: [UInt8]) throws {
         var streams = StreamMultiplexer(isDialer: false)
         _ = try bytes.withUnsafeBytes { (raw: UnsafeRawBufferPointer) throws -> Int in try streams.receive(raw).count }
-        withUnsafeTemporaryAllocation(of: UInt8.self, capacity: WireLimits.recordTextBytesMax) { memory in
+        withUnsafeTemporaryAllocation(of: UInt8.self, capacity: WireLimits.frameBytesMax) { memory in
             guard let start = memory.baseAddress else { return }
             // The writer traps on a frame that does not fit.
             var writer = FrameWriter(start, capacity: memory.count)

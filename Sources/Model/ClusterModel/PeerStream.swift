@@ -18,8 +18,6 @@ package protocol PeerStream: AnyObject, Sendable {
     func reset()
     /// Returns the connection's capacity towards the peer, independent of how fast the peer reads; nil if unknown.
     func linkRate() async -> LinkRate?
-    /// The protocol version that both nodes agreed on. Send only what this version defines.
-    var protocolVersion: UInt8 { get }
     /// The caller's span in W3C Trace Context format; empty without a trace, and on the caller's side.
     var traceparent: String { get }
 }
@@ -47,7 +45,6 @@ package struct LinkRate: Sendable, Hashable {
 extension PeerStream {
     /// Returns nil, for streams that do not measure their rate.
     package func linkRate() async -> LinkRate? { nil }
-    package var protocolVersion: UInt8 { ProtocolVersions.supported.newest }
     package var traceparent: String { "" }
 }
 

@@ -20,19 +20,16 @@ package struct Coordinator: Sendable {
     package struct Settings: Sendable {
         /// The platforms that this node runs.
         let platforms: [Platform]
-        /// Peers may request secrets and credentials of this node's clients only in a cluster with a key.
-        let hasClusterKey: Bool
         /// The operator's custom provenance fields.
         let provenanceFields: CustomProvenanceFields
         let frontends: FrontendRestrictions
         let scopes: ScopePolicies
 
         package init(
-            platforms: [Platform], hasClusterKey: Bool, provenanceFields: CustomProvenanceFields,
+            platforms: [Platform], provenanceFields: CustomProvenanceFields,
             frontends: FrontendRestrictions, scopes: ScopePolicies
         ) {
             self.platforms = platforms
-            self.hasClusterKey = hasClusterKey
             self.provenanceFields = provenanceFields
             self.frontends = frontends
             self.scopes = scopes

@@ -167,7 +167,7 @@ package final class Node: Sendable {
                 settings, peers: peers, steps: steps.containers, memberPorts: sources.memberPorts, logger: logger),
             ExecutionService(executor: executor, dialer: cluster) { await own.solver.session(of: $0) },
             ExportServer(exports: sources.exports, cachePush: CachePush(sources.exports), imagePush: sources.imagePush),
-            SessionServer(session: { await own.solver.session(of: $0) }, hasClusterKey: base.hasClusterKey),
+            SessionServer(session: { await own.solver.session(of: $0) }),
             own.contents,
             own.scheduler,
             BackgroundTask { await own.scheduler.persistProfiles(in: stores.root, logger: logger) },
@@ -220,7 +220,7 @@ package final class Node: Sendable {
             peers: peers, components: components, records: recordServer, doctor: doctor, seedTimeout: base.seedTimeout,
             jobs: jobs)
         imageBackend = NodeImages(
-            settings: settings, hasClusterKey: base.hasClusterKey, service: sources.savedImages,
+            settings: settings, service: sources.savedImages,
             savedBlobs: sources.savedBlobs,
             pusher: sources.imagePush, activities: executor.activities, cluster: cluster)
         self.settings = settings

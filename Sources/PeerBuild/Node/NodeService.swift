@@ -101,6 +101,10 @@ final class RunningNode: Sendable {
         configuration.process.makeProxyAuthority = { try ProxyAuthority.generate() }
         let builds = BuildRegistry(scopes: configuration.scopes)
         configuration.process.runningBuilds = builds
+        if configuration.process.keys == nil {
+            configuration.process.accountKey = try AccountKey.load(
+                isJoining: !configuration.cluster.join.isEmpty, logger)
+        }
         let node = try await Node(configuration, logger: logger)
         do {
             let server = try APIServer(
@@ -114,13 +118,6 @@ final class RunningNode: Sendable {
             let running = RunningNode(node: node, server: server, tracing: tracing)
             let shown = server.addresses.map(\.description).joined(separator: ", ")
             logger.notice("node \(configuration.name) serves clients at \(shown) and peers at \(node.peerAddress)")
-            if !configuration.process.hasClusterKey {
-                logger.notice(
-                    """
-                    without --cluster-key-file any program on this machine can join, so secrets, SSH agents and registry \
-                    credentials of clients stay on this node, with all steps, pulls and pushes that need them
-                    """)
-            }
             return running
         } catch {
             await node.stop(leaving: false)

@@ -1,7 +1,7 @@
 internal import ClusterKeys
 internal import ClusterModel
 internal import GoFormats
-internal import Gossip
+package import Gossip
 package import Interfaces
 package import Logging
 package import Sodium
@@ -33,7 +33,8 @@ package actor KeyShell: NodeComponent {
 
     private let links: PeerLinks
     private let cluster: ClusterShell
-    private let path: String
+    /// Nil at a node without a key file, whose keys never change.
+    private var file: KeyRingFile?
     private let logger: Logger
     private let loadChanged: @Sendable () -> Void
     private let mapKeyChanged: @Sendable ([UInt8]) async -> Void
@@ -59,9 +60,9 @@ package actor KeyShell: NodeComponent {
     /// The callers that wait for a command, by its token.
     private var waiting: [UInt64: CheckedContinuation<Void, any Error>] = [:]
 
-    /// `ring` is the ring that the links use now; changes are persisted at `path`.
+    /// `ring` is the ring that the links use now; changes are persisted in `file`.
     package init(
-        ring: ClusterKeyRing, links: PeerLinks, cluster: ClusterShell, path: String, graceSeconds: UInt64,
+        ring: ClusterKeyRing, links: PeerLinks, cluster: ClusterShell, file: KeyRingFile?, graceSeconds: UInt64,
         logger: Logger, loadChanged: @escaping @Sendable () -> Void,
         mapKeyChanged: @escaping @Sendable ([UInt8]) async -> Void
     ) {
@@ -70,7 +71,7 @@ package actor KeyShell: NodeComponent {
         persisted = Mutex(ring)
         self.links = links
         self.cluster = cluster
-        self.path = path
+        self.file = file
         self.logger = logger
         self.loadChanged = loadChanged
         self.mapKeyChanged = mapKeyChanged
@@ -118,9 +119,12 @@ package actor KeyShell: NodeComponent {
         waiting = [:]
     }
 
+    package func memberChanged(_ change: MemberChange) async {
+        if [.joined, .restarted, .returned].contains(change.kind) { await recordMembers() }
+    }
+
     private func runTimer() async {
-        // A node without a cluster key exchanges no rings.
-        while !Task.isCancelled, rotation.ring.hasClusterKey {
+        while !Task.isCancelled, file != nil {
             handle(.timer(await peers()))
             let duration = wakeAt - moment.now
             guard duration > .zero else { continue }
@@ -132,6 +136,18 @@ package actor KeyShell: NodeComponent {
                 sleep.cancel()
             }
         }
+    }
+
+    /// Adds the current members to the history from which a retired key gets its former members.
+    private func recordMembers() async {
+        let members = await cluster.allMembers
+        let ids: [PeerID] = members.filter(\.isUp).map(\.id) + members.filter { !$0.isUp }.map(\.id)
+        guard var stored = file else { return }
+        if stored.members.record(ids) {
+            file = stored
+            _ = save(stored)
+        }
+        handle(.membersKnown(stored.members.ids))
     }
 
     private func closeLinksOfRemovedKeys() async {
@@ -181,13 +197,21 @@ package actor KeyShell: NodeComponent {
 
     // MARK: Effects
 
-    private func keep(_ ring: ClusterKeyRing, _ cause: Rotation.Cause) -> Bool {
+    private func save(_ file: KeyRingFile) -> Bool {
         do {
-            try ring.keep(at: path)
+            try file.save()
+            return true
         } catch {
-            logger.error("cannot store the key ring", metadata: ["path": "\(path)", "error": "\(error)"])
+            logger.error("cannot store the key ring", metadata: ["path": "\(file.path)", "error": "\(error)"])
             return false
         }
+    }
+
+    private func keep(_ ring: ClusterKeyRing, _ cause: Rotation.Cause) -> Bool {
+        guard var changed = file else { return false }
+        changed.ring = ring
+        guard save(changed) else { return false }
+        file = changed
         rotation.didPersist()
         persisted.withLock { $0 = ring }
         logger.notice(
@@ -238,6 +262,8 @@ package actor KeyShell: NodeComponent {
     private func perform(_ exchange: Exchange) async {
         let links = links
         do {
+            // Applying the ring closes the links that must not carry it.
+            try await applying.current()?.value
             let timedOut = PeerCallError.timedOut(.keys, exchange.peer)
             let answer = try await withTimeout(Self.exchangeTimeout, orThrow: timedOut) {
                 try await openUnlessCancelled {
@@ -274,11 +300,14 @@ package actor KeyShell: NodeComponent {
         let order: KeyCommand<ClusterKey>
         switch change {
         case .list: return
+        case _ where file == nil: throw KeyCommandError.ring(.noKey)
         case .install(let text): order = .install(try ClusterKey(base64: text, place: "the key to install"))
         case .use(let name): order = .use(try rotation.ring.key(named: name))
         case .remove(let name): order = .remove(try rotation.ring.key(named: name))
-        case .rotate: order = .rotate(fresh: try .generate())
+        case .rotate(let text):
+            order = .rotate(fresh: try text.map { try ClusterKey(base64: $0, place: "the new key") } ?? .generate())
         }
+        await recordMembers()
         guard !isOver else { throw CancellationError() }
         tokens += 1
         let token = tokens

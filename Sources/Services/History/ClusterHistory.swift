@@ -334,7 +334,7 @@ extension ClusterHistory: ClusterBuilds {
     package func announce(clientAddresses: [String]) { own.addresses.fulfil(clientAddresses) }
 
     package func otherCoordinators() async -> [(id: String, address: String)] {
-        own.hasClusterKey ? await peers.clientAddresses() : []
+        await peers.clientAddresses()
     }
 
     package func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws {
@@ -361,11 +361,8 @@ package struct LocalCoordinator: Sendable {
     let builds: (any RunningBuilds)?
     /// The addresses of the client API, which are known once it listens.
     let addresses = Promise<[String]>()
-    let hasClusterKey: Bool
 
-    /// Only with `hasClusterKey` are clients referred to other members, which would then receive their secrets.
-    package init(builds: (any RunningBuilds)?, hasClusterKey: Bool) {
+    package init(builds: (any RunningBuilds)?) {
         self.builds = builds
-        self.hasClusterKey = hasClusterKey
     }
 }

@@ -5,35 +5,30 @@ package import Sodium
 
 /// Converts between access tokens and their signed texts, which every node of the cluster accepts.
 ///
-/// The primary cluster key signs, and every key that still decrypts verifies, so a token survives a key rotation.
+/// The primary cluster key signs, and every installed key verifies. A retired key does not, because it may have leaked.
 package struct AccessTokenSigner: Sendable {
     private static let signatureBytes = 32
 
     private let clusterName: String
     private let ring: @Sendable () -> ClusterKeyRing
-    /// Signs at a node without a cluster key, because everybody knows the default key.
-    private let ownKey: ClusterKey
 
-    package init(clusterName: String, ring: @escaping @Sendable () -> ClusterKeyRing) throws {
+    package init(clusterName: String, ring: @escaping @Sendable () -> ClusterKeyRing) {
         self.clusterName = clusterName
         self.ring = ring
-        ownKey = try .generate()
     }
 
     package func sign(_ token: AccessToken, for purpose: AccessToken.Purpose) throws -> String {
-        let current = ring()
-        let signature = try signature(of: token.claims, purpose, by: current.hasClusterKey ? current.primary : ownKey)
+        let signature = try signature(of: token.claims, purpose, by: ring().primary)
         return Self.prefix(of: purpose) + Data(signature + token.claims).base64EncodedString()
     }
 
-    /// Returns the token, which may have expired, if a key that is valid at a Unix time has signed it for the purpose.
-    package func verify(_ text: String, for purpose: AccessToken.Purpose, at now: UInt64) -> AccessToken? {
+    /// Returns the token, which may have expired, if an installed key has signed it for the purpose.
+    package func verify(_ text: String, for purpose: AccessToken.Purpose) -> AccessToken? {
         let prefix = Self.prefix(of: purpose)
         guard text.hasPrefix(prefix), let bytes = Data(base64Encoded: String(text.dropFirst(prefix.count)))
         else { return nil }
         let (given, claims) = (Array(bytes.prefix(Self.signatureBytes)), Array(bytes.dropFirst(Self.signatureBytes)))
-        let current = ring()
-        let keys = current.hasClusterKey ? current.entries.filter { $0.opens(at: now) }.map(\.key) : [ownKey]
+        let keys = ring().installed.map(\.key)
         let isSigned = keys.contains { (try? KeyedHash.matches(given, signature(of: claims, purpose, by: $0))) == true }
         return isSigned ? AccessToken(claims: claims) : nil
     }

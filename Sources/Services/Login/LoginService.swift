@@ -34,7 +34,6 @@ package final class LoginService: NodeComponent {
     let settings: LoginSettings
     let policies: ScopePolicies
     let sign: CertificateSigner?
-    private let hasClusterKey: Bool
     let dialer: any PeerDialer
     let isRevoked: @Sendable (_ identity: String) -> Bool
     let keys: IssuerKeys
@@ -43,14 +42,13 @@ package final class LoginService: NodeComponent {
 
     /// `sign` is nil at a node without the CA's key.
     package init(
-        _ settings: LoginSettings, policies: ScopePolicies, sign: CertificateSigner?, hasClusterKey: Bool,
+        _ settings: LoginSettings, policies: ScopePolicies, sign: CertificateSigner?,
         dialer: any PeerDialer, isRevoked: @escaping @Sendable (_ identity: String) -> Bool, jobs: TaskRegistry,
         logger: Logger
     ) {
         self.settings = settings
         self.policies = policies
         self.sign = sign
-        self.hasClusterKey = hasClusterKey
         self.dialer = dialer
         self.isRevoked = isRevoked
         keys = IssuerKeys(jobs: jobs, logger: logger)
@@ -98,8 +96,7 @@ package final class LoginService: NodeComponent {
 
     /// Returns the response of a member that has the CA's key.
     func forward(_ call: (PeerID) async throws -> HTTPServerResponse) async -> HTTPServerResponse {
-        // Without a cluster key, any program on this machine could join and collect tokens.
-        let signers = dialer.livePeers.filter { hasClusterKey && $0.metadata.capabilities.contains(.login) }
+        let signers = dialer.livePeers.filter { $0.metadata.capabilities.contains(.login) }
         for peer in signers.shuffled().prefix(Self.forwardAttempts) {
             if let response = try? await call(peer.id) { return response }
         }

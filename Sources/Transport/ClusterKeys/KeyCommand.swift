@@ -7,11 +7,9 @@ package enum KeyCommand<Key: RingKey>: Sendable {
     case install(Key)
     /// Makes a key the primary key, which encrypts.
     case use(KeyFingerprint)
-    /// Removes a key; it still decrypts for a grace period.
+    /// Removes a key; it admits the former members for a grace period.
     case remove(KeyFingerprint)
     /// Installs `fresh` everywhere, then makes it the primary key everywhere, then removes the other keys.
-    ///
-    /// An interrupted rotation resumes with the key that it had installed.
     case rotate(fresh: Key)
 }
 

@@ -1,11 +1,11 @@
-internal import ClusterModel
+package import ClusterModel
 
 /// The cluster keys of a node: the primary key encrypts and all keys decrypt, so keys can be rotated online.
 ///
 /// A ring is a CRDT: members that learn the same changes in any order have equal rings. The shared state only grows:
 /// each key's generation, and the set of removed keys. The primary key is the one that is not removed and has the
 /// highest generation, with ties broken by fingerprint. So two sides of a partition that both rotated agree once they
-/// meet. A removed key decrypts until its grace period ends, for members that were offline. It becomes primary again
+/// meet. Until its grace period ends, a removed key admits the former members, which may have been offline. It becomes primary again
 /// only if the two sides removed each other's keys and nothing else is left.
 ///
 /// Each node starts the grace period when it learns of the removal, by its own clock, so a wrong clock elsewhere cannot
@@ -19,6 +19,8 @@ package struct KeyRing<Key: RingKey>: Sendable {
     package static var heldMax: Int { 16 }
     /// The maximum number of remembered removals, which prevent a key from returning.
     package static var removedMax: Int { 64 }
+    /// The maximum number of former members: twice those that one node remembers, for rings that merge.
+    package static var formerMembersMax: Int { 2 * MemberHistory.capacity }
     /// The maximum grace period in seconds, so that a peer cannot keep a removed key valid forever.
     package static var graceSecondsMax: UInt64 { 7 * 86_400 }
     /// An upper bound that no generation reaches, so that incrementing never overflows.
@@ -56,18 +58,16 @@ package struct KeyRing<Key: RingKey>: Sendable {
     ///
     /// It derives from the cluster's first key and survives rotations, so that digests stay comparable.
     package private(set) var mapKey: [UInt8]
-    /// Whether the cluster has a secret key.
-    ///
-    /// A node without one must listen only on loopback.
-    package let hasClusterKey: Bool
+    /// The nodes that a retired key admits: the members known where it was removed. Empty without a retired key.
+    package private(set) var formerMembers: Set<PeerID>
 
     /// Creates a ring of at least one entry; each retired entry must be listed in `removed`.
-    package init(entries: [Entry], removed: [KeyRank] = [], mapKey: [UInt8], hasClusterKey: Bool = true) {
+    package init(entries: [Entry], removed: [KeyRank] = [], mapKey: [UInt8], formerMembers: Set<PeerID> = []) {
         precondition(!entries.isEmpty, "a ring without a key")
         self.entries = entries
         self.removed = removed.sorted(by: >)
         self.mapKey = mapKey
-        self.hasClusterKey = hasClusterKey
+        self.formerMembers = entries.contains(where: \.isRetired) ? formerMembers : []
         sort()
     }
 
@@ -106,22 +106,30 @@ package struct KeyRing<Key: RingKey>: Sendable {
 
     package func isRemoved(_ key: KeyFingerprint) -> Bool { removed.contains { $0.fingerprint == key } }
 
+    /// Whether a node that has proved its identity and this key may connect at `now`, in Unix seconds.
+    package func admits(_ peer: PeerID, with key: KeyFingerprint, at now: UInt64) -> Bool {
+        guard let entry = entries.first(where: { $0.fingerprint == key }) else { return false }
+        guard entry.isRetired else { return true }
+        return entry.opens(at: now) && formerMembers.contains(peer)
+    }
+
     // MARK: Changes
 
     /// Adds a key for decryption; `use` makes it the primary key.
-    package mutating func install(_ key: Key) throws(KeyRingError) {
-        guard hasClusterKey else { throw .noKey }
+    package mutating func install(_ key: Key, keysMax: Int = keysMax) throws(KeyRingError) {
         let fingerprint = key.fingerprint
         guard !isRemoved(fingerprint) else { throw .retired(fingerprint) }
         guard !entries.contains(where: { $0.fingerprint == fingerprint }) else { return }
-        guard installed.count < Self.keysMax else { throw .full(keysMax: Self.keysMax) }
+        guard installed.count < keysMax else { throw .full(keysMax: keysMax) }
         entries.append(Entry(key: key))
         sort()
+        // Retired keys are last.
+        if entries.count > Self.heldMax { entries.removeLast() }
+        if !entries.contains(where: \.isRetired) { formerMembers = [] }
     }
 
     /// Makes an installed key the primary key.
     package mutating func use(_ fingerprint: KeyFingerprint) throws(KeyRingError) {
-        guard hasClusterKey else { throw .noKey }
         guard let index = entries.firstIndex(where: { $0.fingerprint == fingerprint }) else {
             throw .unknown("\(fingerprint)")
         }
@@ -133,11 +141,10 @@ package struct KeyRing<Key: RingKey>: Sendable {
 
     /// Retires a key.
     ///
-    /// It decrypts for another `graceSeconds`, for members that were offline.
+    /// It admits `members`, and nobody else, for another `graceSeconds`.
     package mutating func remove(
-        _ fingerprint: KeyFingerprint, graceSeconds: UInt64, now: UInt64
+        _ fingerprint: KeyFingerprint, graceSeconds: UInt64, now: UInt64, members: [PeerID] = []
     ) throws(KeyRingError) {
-        guard hasClusterKey else { throw .noKey }
         guard let index = entries.firstIndex(where: { $0.fingerprint == fingerprint }) else {
             throw .unknown("\(fingerprint)")
         }
@@ -145,8 +152,15 @@ package struct KeyRing<Key: RingKey>: Sendable {
         let until = Self.graceEnd(graceSeconds, now)
         entries[index].retiredUntil = min(entries[index].retiredUntil ?? until, until)
         recordRemoval(entries[index].rank)
+        addFormerMembers(members)
         settle(until)
         expire(at: now)
+    }
+
+    /// If there are too many, those of the newer removal stay.
+    private mutating func addFormerMembers(_ members: [PeerID]) {
+        let earlier = formerMembers.subtracting(members).sorted()
+        formerMembers = Set((members + earlier).prefix(Self.formerMembersMax))
     }
 
     /// Drops the keys whose grace period has ended, and returns whether there were any.
@@ -154,6 +168,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
     package mutating func expire(at now: UInt64) -> Bool {
         let before = entries.count
         entries.removeAll { !$0.opens(at: now) }
+        if !entries.contains(where: \.isRetired) { formerMembers = [] }
         return entries.count < before
     }
 
@@ -175,7 +190,6 @@ package struct KeyRing<Key: RingKey>: Sendable {
 
     /// Merges like `merge`, and distinguishes why nothing changed.
     mutating func learn(_ other: KeyRing, at now: UInt64, graceSeconds: UInt64) -> MergeResult {
-        guard hasClusterKey, other.hasClusterKey else { return .known }
         let before = self
         // The ring with more rotations belongs to the older cluster, so its map key wins.
         let theirs = other.highestGeneration
@@ -185,6 +199,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
         let until = Self.graceEnd(graceSeconds, now)
         for entry in other.entries { take(entry, until: until, now: now) }
         for rank in other.removed { recordRemoval(rank) }
+        addFormerMembers(other.formerMembers.sorted())
         if entries.allSatisfy({ isRemoved($0.fingerprint) }) {
             // The other ring's fallback key has expired here and is needed again.
             for entry in other.installed where !entries.contains(where: { $0.fingerprint == entry.fingerprint }) {
@@ -250,9 +265,9 @@ package struct KeyRing<Key: RingKey>: Sendable {
 }
 
 extension KeyRing: Equatable {
-    /// Compares the grace periods too, in which two members that agree may differ.
+    /// Compares the grace periods and the former members too, in which two members that agree may differ.
     package static func == (left: KeyRing, right: KeyRing) -> Bool {
-        left.agrees(with: right) && left.hasClusterKey == right.hasClusterKey
+        left.agrees(with: right) && left.formerMembers == right.formerMembers
             && left.entries.elementsEqual(right.entries) {
                 $0.fingerprint == $1.fingerprint && $0.generation == $1.generation && $0.retiredUntil == $1.retiredUntil
             }

@@ -9,8 +9,10 @@ package enum KeyRingError: Error, Hashable, Sendable, CustomStringConvertible {
     case seals(KeyFingerprint)
     /// The key was retired here or elsewhere, which is permanent.
     case retired(KeyFingerprint)
-    /// The node runs without a cluster key.
+    /// The node runs without a key file.
     case noKey
+    /// The key file has only removed keys, and no longer has the key that is primary.
+    case onlyRetiredKeys
     /// A ring from disk or from a peer is malformed.
     case malformed(String)
 
@@ -23,6 +25,9 @@ package enum KeyRingError: Error, Hashable, Sendable, CustomStringConvertible {
         case .seals(let key): "the cluster encrypts with key \(key); choose another first with `peerbuild keys use`"
         case .retired(let key): "key \(key) is retired and cannot encrypt again; make a new one with `peerbuild keygen`"
         case .noKey: "this node runs without a cluster key; start it with --cluster-key-file, see `peerbuild keygen`"
+        case .onlyRetiredKeys:
+            "the key file had the cluster's key, but now has only retired ones; put the current key back, "
+                + "or give all nodes a new one from `peerbuild keygen`"
         case .malformed(let what): "not a key ring: \(what)"
         }
     }

@@ -59,6 +59,8 @@ package struct KeyRotation<Key: RingKey>: Sendable {
     package enum Event: Sendable {
         /// Carries all members except this node and those that left.
         case timer([Peer])
+        /// The nodes that are or were members, including this one; a key that this node retires admits only them.
+        case membersKnown([PeerID])
         /// A peer encrypts with another key than this node.
         case keyMismatch(PeerID, PeerAddress)
         /// A peer sent its ring and waits for this node's.
@@ -124,6 +126,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
     /// The ring that is on disk.
     var persisted: KeyRing<Key>
     var command: Command?
+    private var members: [PeerID] = []
     var exchanges: [UInt64: Exchange] = [:]
     var numbers: UInt64 = 0
     var sweepAt = MonotonicInstant.zero
@@ -151,6 +154,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         effects = []
         switch event {
         case .timer(let peers): timer(peers, moment)
+        case .membersKnown(let known): members = known
         case .keyMismatch(let peer, let address): requestRing(peer, at: address, moment.now)
         case .exchangeRequested(let token, let theirs):
             learn(theirs, from: nil, moment)
@@ -160,11 +164,8 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         case .ordered(let token, let order): begin(order, token, moment)
         case .notPersisted: rollBack()
         }
-        // A node without a cluster key exchanges no rings.
-        if ring.hasClusterKey {
-            let next = command == nil ? sweepAt : min(sweepAt, moment.now + settings.pollInterval)
-            effects.append(.wake(at: next))
-        }
+        let next = command == nil ? sweepAt : min(sweepAt, moment.now + settings.pollInterval)
+        effects.append(.wake(at: next))
         return effects
     }
 
@@ -201,7 +202,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
     func isExchanging(_ peer: PeerID) -> Bool { exchanges.values.contains { $0.peer == peer } }
 
     mutating func exchange(with peer: PeerID, at address: PeerAddress, triesLeft: Int = 0) {
-        guard ring.hasClusterKey, !isExchanging(peer) else { return }
+        guard !isExchanging(peer) else { return }
         numbers += 1
         exchanges[numbers] = Exchange(peer: peer, address: address, triesLeft: triesLeft)
         effects.append(.exchange(number: numbers, with: peer, at: address, ring))
@@ -238,7 +239,6 @@ package struct KeyRotation<Key: RingKey>: Sendable {
     // MARK: Sweeps
 
     mutating func timer(_ peers: [Peer], _ moment: Moment) {
-        guard ring.hasClusterKey else { return }
         var fresh = ring
         if fresh.expire(at: moment.unixSeconds) { adopt(fresh, .gracePeriodEnded) }
         proceed(peers, moment)
@@ -272,7 +272,6 @@ package struct KeyRotation<Key: RingKey>: Sendable {
     // MARK: Commands
 
     mutating func begin(_ order: KeyCommand<Key>, _ token: UInt64, _ moment: Moment) {
-        guard ring.hasClusterKey else { return effects.append(.finish(token: token, .ring(.noKey))) }
         guard command == nil else { return effects.append(.finish(token: token, .busy)) }
         let deadline = moment.now + settings.propagationTimeout
         var command = Command(token: token, step: .install, rotation: nil, deadline: deadline)
@@ -284,13 +283,13 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         case .remove(let key):
             command.step = .remove
             let grace = settings.graceSeconds
-            start(command) { ring throws(KeyRingError) in
-                try ring.remove(key, graceSeconds: grace, now: moment.unixSeconds)
+            start(command) { [members] ring throws(KeyRingError) in
+                try ring.remove(key, graceSeconds: grace, now: moment.unixSeconds, members: members)
             }
         case .rotate(let fresh):
-            let key: Key = ring.installed.dropFirst().first { $0.generation == 0 }?.key ?? fresh
-            command.rotation = Rotation(key: key)
-            start(command) { ring throws(KeyRingError) in try ring.install(key) }
+            command.rotation = Rotation(key: fresh)
+            // Interrupted rotations leave keys behind, which must not block the one that removes them.
+            start(command) { ring throws(KeyRingError) in try ring.install(fresh, keysMax: KeyRing<Key>.heldMax) }
         }
         if self.command != nil { sweepAt = min(sweepAt, moment.now) }
     }
@@ -338,10 +337,10 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         guard !rotation.replaced.contains(sealing) else { return finish(.overruled(by: sealing)) }
         next.step = .remove
         let grace = settings.graceSeconds
-        start(next) { ring throws(KeyRingError) in
+        start(next) { [members] ring throws(KeyRingError) in
             for key in rotation.replaced where ring.entries.contains(where: { $0.fingerprint == key && !$0.isRetired })
             {
-                try ring.remove(key, graceSeconds: grace, now: moment.unixSeconds)
+                try ring.remove(key, graceSeconds: grace, now: moment.unixSeconds, members: members)
             }
         }
     }

@@ -1,4 +1,4 @@
-/// Numbers the starts of a node, so that a restart is distinct from a replay and no nonce is reused.
+/// Numbers the starts of a node, so that a restart is distinct from a replay.
 ///
 /// A boot ID has max(Unix seconds, last + 1) in the upper 32 bits and 32 random bits below, so it only increases.
 package enum BootID {

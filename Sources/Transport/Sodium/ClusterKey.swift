@@ -15,14 +15,6 @@ package struct ClusterKey: Sendable {
         ClusterKey(secret: try .random(count: byteCount))
     }
 
-    /// The well-known key of a node that was given none.
-    ///
-    /// It excludes nobody, so such a node must listen only on loopback.
-    package static func publicDefault() throws -> ClusterKey {
-        let hash = KeyedHash.hash(Array("peerbuild: no cluster key".utf8), count: byteCount)
-        return ClusterKey(secret: try SecretBytes(count: byteCount) { $0.update(from: hash, count: byteCount) })
-    }
-
     /// Parses base64 (standard alphabet, with padding) of exactly 32 bytes.
     ///
     /// `place` names the source of the text in the error.

@@ -1,7 +1,7 @@
 package import ClusterKeys
 internal import ClusterModel
 
-/// The encoding of a ring, for exchanges over encrypted links and for the file in the root directory (mode 0600).
+/// The encoding of a ring, for exchanges over encrypted links and in `KeyRingFile`.
 ///
 /// | size | field |
 /// | --- | --- |
@@ -9,17 +9,18 @@ internal import ClusterModel
 /// | 16 | map key |
 /// | 1, then 48 each | keys: secret 32, generation 8, retired until 8 (0: installed) |
 /// | 1, then 16 each | removed keys: fingerprint 8, generation 8 |
+/// | 2, then 8 each | former members; left out if there are none |
 extension KeyRing where Key == ClusterKey {
     private static var magic: [UInt8] { Array("PBK2".utf8) }
     private static var entryBytes: Int { ClusterKey.byteCount + 16 }
     private static var rankBytes: Int { 16 }
     /// The maximum size of the encoding.
     package static var encodedBytesMax: Int {
-        magic.count + mapKeyBytes + 2 + heldMax * entryBytes + removedMax * rankBytes
+        magic.count + mapKeyBytes + 2 + heldMax * entryBytes + removedMax * rankBytes + 2 + formerMembersMax * 8
     }
 
     package func encoded() -> [UInt8] {
-        var writer = ByteWriter(capacity: Self.encodedBytesMax)
+        var writer = ByteWriter(capacity: 256)
         writer.append(contentsOf: Self.magic + mapKey + [UInt8(entries.count)])
         for entry in entries {
             entry.key.secret.withBytes {
@@ -33,6 +34,7 @@ extension KeyRing where Key == ClusterKey {
             writer.append(rank.fingerprint.rawValue)
             writer.append(rank.generation)
         }
+        if !formerMembers.isEmpty { writer.append(words: formerMembers.sorted().map(\.rawValue)) }
         return writer.bytes
     }
 
@@ -48,7 +50,7 @@ extension KeyRing where Key == ClusterKey {
             throw KeyRingError.malformed("\(count) keys in \(bytes.count) bytes")
         }
         let removedCount = Int(bytes[removedAt])
-        guard removedCount <= Self.removedMax, bytes.count == removedAt + 1 + removedCount * Self.rankBytes else {
+        guard removedCount <= Self.removedMax, bytes.count >= removedAt + 1 + removedCount * Self.rankBytes else {
             throw KeyRingError.malformed("\(removedCount) removed keys in \(bytes.count) bytes")
         }
         var reader = ByteReader(bytes, from: fixed + 1)
@@ -61,8 +63,12 @@ extension KeyRing where Key == ClusterKey {
         let removed = try (0..<removedCount).map { _ in
             KeyRank(fingerprint: KeyFingerprint(rawValue: try reader.read()), generation: try reader.read())
         }
+        let members = reader.remaining == 0 ? [] : try reader.readWords(countMax: Self.formerMembersMax)
+        guard reader.remaining == 0 else { throw KeyRingError.malformed("\(reader.remaining) bytes after its end") }
         try Self.check(entries, removed)
-        self.init(entries: entries, removed: removed, mapKey: Array(bytes[Self.magic.count..<fixed]))
+        self.init(
+            entries: entries, removed: removed, mapKey: Array(bytes[Self.magic.count..<fixed]),
+            formerMembers: Set(members.map { PeerID(rawValue: $0) }))
     }
 
     private static func check(_ entries: [Entry], _ removed: [KeyRank]) throws {
@@ -83,34 +89,20 @@ extension KeyRing where Key == ClusterKey {
     }
 }
 
-extension KeyRing where Key == ClusterKey {
-    /// Returns the ring for a node's start: the persisted ring, plus new keys from the key file.
-    ///
-    /// A key in the file that the persisted ring does not know was added by an operator; if it is the file's first key,
-    /// it becomes primary. A retired key stays retired even if the file still contains it.
-    package static func atStart(keyFile ring: ClusterKeyRing, kept path: String, now: UInt64) throws -> ClusterKeyRing {
-        guard ring.hasClusterKey, SecretFile.exists(path) else { return ring }
-        var kept: ClusterKeyRing
-        do {
-            kept = try ClusterKeyRing(decoding: try SecretFile.read(path, bytesMax: encodedBytesMax))
-        } catch let error as KeyRingError {
-            throw SodiumError.malformed(
-                what: "\(error)", place: path,
-                remedy: "delete it and put the cluster's current key into the key file")
-        }
-        kept.expire(at: now)
-        let known = Set(kept.entries.map(\.fingerprint)).union(kept.removed.map(\.fingerprint))
-        let fresh = ring.entries.filter { !known.contains($0.fingerprint) }
-        for entry in fresh { try kept.install(entry.key) }
-        if let first = ring.entries.first, fresh.contains(where: { $0.fingerprint == first.fingerprint }) {
-            try kept.use(first.fingerprint)
-        }
-        return kept
+extension ByteWriter {
+    /// Appends a count of two bytes and the words.
+    mutating func append(words: [UInt64]) {
+        append(UInt16(words.count))
+        for word in words { append(word) }
     }
+}
 
-    /// Writes the ring atomically to `path` with mode 0600; does nothing without a cluster key.
-    package func keep(at path: String) throws {
-        guard hasClusterKey else { return }
-        try SecretFile.write(encoded(), to: path)
+extension ByteReader {
+    /// Reads what `ByteWriter.append(words:)` has written.
+    mutating func readWords(countMax: Int) throws -> [UInt64] {
+        guard let count = try? Int(read(UInt16.self)), count <= countMax, remaining >= count * 8 else {
+            throw KeyRingError.malformed("a list that is cut off or too long")
+        }
+        return try (0..<count).map { _ in try read(UInt64.self) }
     }
 }

@@ -18,13 +18,6 @@ extension KeyRing where Key == ClusterKey {
             mapKey: Self.mapKey(from: primary))
     }
 
-    /// The ring of a node without a key.
-    package static func withoutKey() throws -> ClusterKeyRing {
-        let key = try ClusterKey.publicDefault()
-        return ClusterKeyRing(
-            entries: [Entry(key: key, generation: 1)], mapKey: mapKey(from: key), hasClusterKey: false)
-    }
-
     private static func mapKey(from first: ClusterKey) -> [UInt8] {
         Array(KeyedHash.hash(Array("cache map hash".utf8), key: first.secret).prefix(mapKeyBytes))
     }
@@ -47,6 +40,14 @@ extension KeyRing where Key == ClusterKey {
                 remedy: "put 1 to \(Self.keysMax) keys into it, one per line; `peerbuild keygen` makes them")
         }
         self.init(primary: first, others: Array(keys.dropFirst()))
+    }
+
+    /// Reads a key file, which the first of several processes creates with a random key.
+    package static func loadOrCreate(file path: String) throws -> ClusterKeyRing {
+        if !SecretFile.exists(path) {
+            try SecretFile.create(Array("\(try ClusterKey.generate().base64)\n".utf8), at: path)
+        }
+        return try ClusterKeyRing(file: path)
     }
 
     /// The key that encrypts.

@@ -2,7 +2,7 @@ internal import CSodium
 
 /// An XChaCha20-Poly1305 key (IETF construction) for authenticated encryption in place.
 ///
-/// A nonce must never be used twice with one key; callers derive it from a counter.
+/// A nonce must never be used twice with one key.
 package struct SealingKey: Sendable {
     package static let keyBytes = 32
     package static let nonceBytes = 24

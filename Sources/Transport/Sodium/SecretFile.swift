@@ -48,6 +48,14 @@ package enum SecretFile {
         try syncParent(of: path)
     }
 
+    /// Writes `content` like `write`, unless a file is at `path` or appears there meanwhile.
+    static func create(_ content: [UInt8], at path: String) throws(SodiumError) {
+        let own = "\(path).\(RandomBytes.seed())"
+        try write(content, to: own)
+        defer { unlink(own) }
+        guard link(own, path) == 0 || errno == EEXIST else { throw failure("link", path) }
+    }
+
     /// Writes and syncs all of `content`; returns 0, or the error code of the call that failed.
     private static func writeDurably(_ content: [UInt8], to descriptor: Int32) -> Int32 {
         var rest = content[...]

@@ -18,7 +18,7 @@ package struct LinkCounters: Sendable, Hashable {
     package var datagramBytesOut: UInt64 = 0
     /// Dropped datagrams, by cause.
     package var datagramDrops: [DatagramDrop: UInt64] = [:]
-    /// Accepted datagrams whose key is in its grace period.
+    /// Datagrams of former members whose key is in its grace period.
     package var datagramsUnderRetiredKey: UInt64 = 0
     /// Datagrams that the kernel refused.
     package var datagramsUnsent: UInt64 = 0
@@ -34,7 +34,7 @@ package struct LinkCounters: Sendable, Hashable {
     package var linksDamaged: UInt64 = 0
     package var linksViolated: UInt64 = 0
     package var linksSilent: UInt64 = 0
-    /// The records and rekeys of all links.
+    /// The TLS records of all links, and the key updates that this node has sent.
     package var recordsIn: UInt64 = 0
     package var recordsOut: UInt64 = 0
     package var rekeys: UInt64 = 0
@@ -53,7 +53,7 @@ package struct LinkCounters: Sendable, Hashable {
         let (sent, received) = (link.machine.sent, link.machine.received)
         recordsOut += sent.records
         recordsIn += received.records
-        rekeys += sent.rekeys + received.rekeys
+        rekeys += sent.rekeys
     }
 
     mutating func count(service name: String, _ change: (inout Service) -> Void) {
@@ -72,13 +72,19 @@ package struct LinkReport: Sendable, Hashable {
         package var rekeys: UInt64 = 0
 
         package init() {}
+
+        mutating func add(_ progress: TLSSession.Progress, bytes count: Int) {
+            bytes += UInt64(count)
+            records += UInt64(progress.records)
+            if progress.didRekey { rekeys += 1 }
+        }
     }
 
     package var peer: PeerID
     package var address: PeerAddress
     /// Whether this node dialed.
     package var isDialer: Bool
-    /// The cipher's display name.
+    /// The name of the TLS cipher suite.
     package var cipher: String
     package var age: Duration
     package var openStreams: Int

@@ -41,6 +41,7 @@ enum Warning: Hashable, Sendable {
     case datagrams(DatagramDrop)
     case connections
     case incompatibleVersion
+    case retiredKey
     case damagedLinks
     case violatedLinks
 }

@@ -16,10 +16,11 @@ package struct PeerLinkConfiguration: Sendable {
     package var packetLimit = 1_200
     /// The key for dialing, if it is not the primary key.
     var dialKey: ClusterKey?
-    /// The protocol versions that this node speaks.
-    package var versions = ProtocolVersions.supported
-    /// The link ciphers that this node supports, best first; at least one.
-    package var ciphers = RecordAlgorithm.available
+    var protocolNumber: UInt8 = PeerProtocol.number
+    /// Links use AES-GCM if both ends prefer it, and otherwise ChaCha20-Poly1305.
+    package var prefersAES: Bool = CPUFeatures.hasAES
+    /// The bytes after which this end of a link updates its key.
+    var rekeyBytes: Int = 1 << 30
     /// The rate limit for pulls and prefetches on all links together, in bytes per second; nil is no limit.
     ///
     /// Control traffic is exempt.

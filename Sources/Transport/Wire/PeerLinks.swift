@@ -204,10 +204,15 @@ extension PeerLinks {
 
     /// Replaces the key ring.
     ///
-    /// Established links stay open, because they have their own session keys; see `closeLinksOfRemovedKeys`.
+    /// Established links have their own session keys, and stay open until `closeLinksOfRemovedKeys`. But a ring with
+    /// new keys must not reach a peer that it does not admit: a node that was down during a rotation may have accepted
+    /// a stranger with the old key before it learned of that.
     package func replaceKeys(_ ring: ClusterKeyRing) throws {
         try datagramCipher.replaceKeys(ring)
+        let known = Set(configuration.keys.entries.map(\.fingerprint))
         configuration.keys = ring
+        guard ring.installed.contains(where: { !known.contains($0.fingerprint) }) else { return }
+        for link in table.all where hasOnlyRemovedKey(link) { close(link, "its cluster key was removed") }
     }
 
     /// Forgets the key recorded for `address`, because that peer now has this node's ring.

@@ -9,8 +9,8 @@ package enum WireError: PeerStreamFailure, Hashable, Sendable, CustomStringConve
     case unreachable(address: PeerAddress, reason: String)
     /// The peer closed the connection or stayed silent before it was authenticated.
     case handshakeFailed(address: PeerAddress, reason: String)
-    /// The two nodes have no protocol version in common.
-    case incompatibleVersion(address: PeerAddress, own: ProtocolVersions, peer: ProtocolVersions)
+    /// The two nodes speak different protocols.
+    case incompatibleVersion(address: PeerAddress, own: UInt8, peer: UInt8)
     /// Another node than the expected one answered.
     case unexpectedPeer(address: PeerAddress, expected: PeerID, found: PeerID)
     case linkBroken(peer: PeerID, reason: String)
@@ -45,10 +45,10 @@ package enum WireError: PeerStreamFailure, Hashable, Sendable, CustomStringConve
             "peer \(address) cannot be reached: \(reason); check that a node runs there and that TCP gets through"
         case .handshakeFailed(let address, let reason):
             "handshake with \(address) failed: \(reason); check that both nodes have the same cluster key, cluster "
-                + "name and version"
+                + "name and peer protocol"
         case .incompatibleVersion(let address, let own, let peer):
             "the node at \(address.host) speaks peer protocol \(peer) and this node \(own); upgrade "
-                + "\(peer.newest < own.oldest ? "that" : "this") node, one release at a time"
+                + "\(peer < own ? "that" : "this") node"
         case .unexpectedPeer(let address, let expected, let found):
             "\(address) is node \(found), not \(expected); its address has moved to another node"
         case .linkBroken(let peer, let reason):

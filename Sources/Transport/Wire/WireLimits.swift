@@ -30,10 +30,8 @@ package enum WireLimits {
     static let traceparentBytesMax = 55
     /// The maximum number of services with their own counters; further names are counted as "other".
     package static let countedServicesMax = 64
-    /// The maximum plaintext of a record: one full frame and its header.
-    ///
-    /// Longer records were no faster, and nothing in a record is usable until all of it has arrived.
-    package static let recordTextBytesMax = (64 << 10) + 64
+    /// The maximum size of a frame with its header.
+    package static let frameBytesMax = (64 << 10) + 64
     /// The maximum data in a frame.
     ///
     /// Streams alternate by frames, and at 1 Gb/s one takes 0.5 ms.
@@ -42,14 +40,14 @@ package enum WireLimits {
     static let shortFrameBytes = 4 << 10
     /// The flow-control cost of a frame in addition to its data, which bounds empty messages too.
     static let frameCost = 32
-    /// The size of a buffer block: four records.
+    /// The maximum bytes that are encrypted or decrypted in one batch: four frames.
     ///
     /// It fits a core's cache, and at 1 Gb/s a small request waits at most 2 ms behind one.
-    static let blockBytes = 4 * (recordTextBytesMax + RecordCipher.overhead)
-    /// The maximum number of pooled blocks: 4 MiB.
+    static let batchBytesMax = 4 * frameBytesMax
+    /// The size of a buffer block: a batch, and the incomplete frame and TLS record that the batch before it has left.
+    static let blockBytes = batchBytesMax + frameBytesMax + 2 * TLSSession.recordBytesMax
+    /// The maximum number of pooled blocks: 5.5 MiB.
     static let keptBlocksMax = 16
-    /// The maximum bytes of records that are decrypted in one batch.
-    static let batchBytesMax = blockBytes
     /// Smaller batches are processed on the event loop's thread, because the handover would take longer.
     static let offloadedBytesMin = 32 << 10
     /// The maximum unread bytes of all streams of a link: twice the full windows of sixteen pulls.
@@ -68,10 +66,8 @@ package enum WireLimits {
     static let unsentBytesMax = 256 << 10
     /// The maximum number of pending reset frames; more indicate an attack.
     static let owedResetsMax = 4_096
-    /// The bytes after which a direction rekeys.
-    static let rekeyBytes = 1 << 30
-    /// The records after which a direction rekeys, far below AES-GCM's limit (SP 800-38D §8.3).
-    static let rekeyRecords: UInt64 = 1 << 24
+    /// The records after which a direction rekeys, below AES-GCM's limit of 2^24.5 (RFC 8446 §5.5).
+    static let rekeyRecords = 1 << 23
     /// The padded size of a packet to a long-silent member, which leaves room for the reply of a restarted one.
     ///
     /// Dead members are pinged for a day, so full-size packets would dominate a small cluster's traffic.

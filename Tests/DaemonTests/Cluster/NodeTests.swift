@@ -50,7 +50,6 @@ struct NodeTests {
     }
 
     @Test func `a step on another node uses the client's secret without storing it`() async throws {
-        // Without a key anyone may be a member, so steps with secrets stay on the coordinator.
         let key = try ClusterKey.generate()
         try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }) { cluster in
             let secret = "t0p-\(UUID().uuidString)"

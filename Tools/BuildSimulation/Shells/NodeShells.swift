@@ -84,7 +84,7 @@ final class NodeShells: @unchecked Sendable {
             logger: logger)
         scheduler = SchedulerShell(executor: executor, dialer: dialer, clock: clock)
         let dispatcher = Dispatcher(
-            scheduler: scheduler, executor: executor, dialer: dialer, clock: clock, hasClusterKey: true,
+            scheduler: scheduler, executor: executor, dialer: dialer, clock: clock,
             placementTimeout: .zero, jobs: jobs, logger: logger)
         solver = SolverShell(
             dispatcher: dispatcher, sources: cache,

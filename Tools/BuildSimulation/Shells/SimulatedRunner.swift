@@ -56,8 +56,6 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
     func restrict(_ build: inout BuildIdentity) {}
     func refreshCapabilities(for constraints: PlacementConstraints) {}
 
-    func hasCredentials(for image: Reference, session: (any StepSession)?) async -> Bool { false }
-
     func warmUp() { machine.lastStepAt = cluster.now }
 
     func prefetch(_ snapshots: [SnapshotSelection]) {}

@@ -8,7 +8,7 @@ struct BitsPerKey: Sendable {
     let packetLimit: Int
 
     /// The envelope, frame, origin, boot id and sequence number of a gossip record.
-    private static let packetOverhead = 44 + 3 + 20
+    private static let packetOverhead = 52 + 3 + 20
     private static let questions = 1_000_000
 
     var json: JSONValue {

@@ -14,7 +14,7 @@ package struct CacheMapReport: Sendable {
         /// All bytes, including the envelope and the IP and UDP headers.
         var wireBytes: Double { bytes + datagrams * Double(Self.overhead) + streamBytes }
         /// XChaCha20-Poly1305's header and tag, IPv4, UDP.
-        private static let overhead = 44 + 28
+        private static let overhead = 52 + 28
     }
 
     let experiment: CacheMapExperiment

@@ -34,7 +34,9 @@ extension ClusterSimulation {
             request(requester: requester, id: id, target: target, bytes: bytes, process: process)
         case .resume(let node): resume(node)
         case .sealed(let event, let key, let sender, let node, let process):
-            guard nodes[node].process == process, !nodes[node].isFrozen, opens(key, at: node, from: sender) else {
+            guard nodes[node].process == process, !nodes[node].isFrozen,
+                acceptsDatagram(under: key, at: node, from: sender)
+            else {
                 return
             }
             handle(event, by: node)

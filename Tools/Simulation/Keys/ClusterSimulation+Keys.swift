@@ -39,6 +39,8 @@ extension ClusterSimulation {
     package mutating func rotateKeys(of index: Int) {
         guard nodes[index].isRunning, nodes[index].pausedUntil == nil else { return }
         keysMade += 1
+        // A node's member history is on its disk, and has every node of a simulated cluster.
+        handleKeys(.membersKnown(nodes.map { Self.id(of: $0.identity) }), by: index)
         handleKeys(.ordered(token: keysMade, .rotate(fresh: SimulatedKey(keysMade))), by: index)
     }
 
@@ -145,13 +147,19 @@ extension ClusterSimulation {
     /// Returns the key that seals a node's datagrams; nil without keys.
     func sealingKey(of index: Int) -> KeyFingerprint? { nodes[index].keys?.rotation.ring.entries[0].fingerprint }
 
-    /// Whether a node can decrypt data sealed with `key`.
+    /// Whether a node passes a datagram to the membership protocol; one under a retired key only shows its sender's key.
+    mutating func acceptsDatagram(under key: KeyFingerprint, at index: Int, from sender: Int) -> Bool {
+        guard opens(key, at: index, from: sender), let ring = nodes[index].keys?.rotation.ring else { return false }
+        return ring.installed.contains { $0.fingerprint == key }
+    }
+
+    /// Whether a node admits a sender that uses `key`.
     ///
     /// The node is notified if that is not its own primary key.
     mutating func opens(_ key: KeyFingerprint, at index: Int, from sender: Int) -> Bool {
         guard let ring = nodes[index].keys?.rotation.ring, nodes[index].isRunning else { return false }
         let seconds = unixSeconds(of: index)
-        guard ring.entries.contains(where: { $0.fingerprint == key && $0.opens(at: seconds) }) else { return false }
+        guard ring.admits(Self.id(of: nodes[sender].identity), with: key, at: seconds) else { return false }
         if let broken = keyChecker.accepted(key, by: index, at: seconds) { violations.append(broken) }
         observeKey(key, at: index, of: sender)
         return true

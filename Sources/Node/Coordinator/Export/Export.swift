@@ -155,9 +155,8 @@ struct Export: Sendable {
         _ progress: @escaping OperationContext.Progress
     ) async throws -> [String: String] {
         let isPush = request.exporter.destination(request.input.attributes) == .registry
-        // Without a cluster key, other nodes may neither use the client's credentials nor reach its session.
         let canDelegate =
-            try node.settings.hasClusterKey && (isPush || request.session != nil)
+            try (isPush || request.session != nil)
             && !trees.contains(where: \.tree.chain.isLazy)
             && request.exporter.canRunAtHolder(request.input, sharesLoopback: node.dialer.sharesLoopback)
         let selfID = node.dialer.selfID
@@ -243,7 +242,7 @@ struct Export: Sendable {
             let input = ExportInput(items: [], metadata: [:], attributes: attributes(of: output, in: request))
             return ExpectedExport(
                 attributes: input.attributes,
-                runsAtHolder: node.settings.hasClusterKey && exporter.destination(input.attributes) == .registry
+                runsAtHolder: exporter.destination(input.attributes) == .registry
                     && (try? exporter.canRunAtHolder(input, sharesLoopback: node.dialer.sharesLoopback)) == true)
         }
         return nil

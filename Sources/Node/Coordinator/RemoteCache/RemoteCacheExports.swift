@@ -343,8 +343,6 @@ extension RemoteCacheExports {
     /// Uploads the layers and returns their blobs.
     ///
     /// Layers that no node holds are omitted with a warning.
-    ///
-    /// Without a cluster key, this node uploads all layers, because peers may not use the client's credentials.
     private func upload(
         _ layers: [(layer: LayerDescriptor, holders: [Holder])], to destination: CacheDestination,
         _ progress: @escaping OperationContext.Progress
@@ -352,7 +350,7 @@ extension RemoteCacheExports {
         let coordinator = node.dialer.selfID
         let backend = destination.target.backend
         let isCoordinatorOnly = backend.isClientDirectory || backend.isOnLoopback && !node.dialer.sharesLoopback
-        let isShared = node.settings.hasClusterKey && !isCoordinatorOnly
+        let isShared = !isCoordinatorOnly
         let known = Dictionary(layers.map { ($0.layer.id, $0) }) { first, _ in first }
         let shares = UploadAssignment.assign(
             of: layers.map { layer, holders in

@@ -85,8 +85,6 @@ package final class Dispatcher: Sendable {
     let jobs: TaskRegistry
     let executor: Executor
     let dialer: any PeerDialer
-    /// Without a cluster key anybody may be a member, so steps that use secrets, agents or credentials stay here.
-    let hasClusterKey: Bool
     let logger: Logger
     let clock: any NodeClock
     let placementTimeout: Duration
@@ -98,14 +96,12 @@ package final class Dispatcher: Sendable {
     /// A step waits up to `placementTimeout` for a node that can run it.
     package init(
         scheduler: SchedulerShell, executor: Executor, dialer: any PeerDialer, clock: any NodeClock,
-        hasClusterKey: Bool,
         placementTimeout: Duration, jobs: TaskRegistry, logger: Logger
     ) {
         self.scheduler = scheduler
         self.executor = executor
         self.dialer = dialer
         self.clock = clock
-        self.hasClusterKey = hasClusterKey
         self.logger = logger
         self.placementTimeout = placementTimeout
         self.jobs = jobs
@@ -138,12 +134,9 @@ package final class Dispatcher: Sendable {
     }
 
     private func dispatch(_ work: Work) async -> SolverEvent {
-        let hasSecrets = hasClusterKey ? false : await usesSecrets(work)
         let choices: [PlacementConstraints]
-        do { choices = try constraints(of: work, hasSecrets: hasSecrets) } catch { return .failed(work.id, error) }
-        let outcome = await runWithEnoughMemory(work, among: choices)
-        guard hasSecrets, !dialer.livePeers.isEmpty, case .refused(_, let refusal) = outcome else { return outcome }
-        return .failed(work.id, refusal.failure.pinnedToCoordinator)
+        do { choices = try constraints(of: work) } catch { return .failed(work.id, error) }
+        return await runWithEnoughMemory(work, among: choices)
     }
 
     /// Runs the vertex under the first of the `choices` that a node satisfies, after the `firstWait` for such a node.
@@ -239,15 +232,6 @@ package final class Dispatcher: Sendable {
         elsewhere.constraints.excludedNodes += antiAffinity
         if let decision = await scheduler.place(elsewhere, reported: reported) { return decision }
         return await scheduler.place(request, reported: reported)
-    }
-
-    /// Whether the work needs the client's secrets, SSH agent or registry credentials.
-    private func usesSecrets(_ work: Work) async -> Bool {
-        let operation = work.vertex.operation
-        guard let image = operation.imageReference else { return operation.usesSecrets }
-        // Without peers the answer makes no difference, so the client is not asked.
-        if dialer.livePeers.isEmpty { return true }
-        return await executor.runner.hasCredentials(for: image, session: work.step.session)
     }
 
     /// Asks a node that runs a step to prefetch the input of a later step.
@@ -390,18 +374,6 @@ extension SolverEvent {
     }
 }
 
-extension VertexFailure {
-    /// The failure with a note that no other node may retry it, because the cluster has no key.
-    var pinnedToCoordinator: VertexFailure {
-        var failure = self
-        failure.message +=
-            "; no other node is tried, because this step uses the client's secrets or credentials and the cluster "
-            + "has no key; set one with --cluster-key-file"
-        failure.cause = .work
-        return failure
-    }
-}
-
 extension Pb_Op {
     /// The registry image that the operation pulls; nil for other operations.
     var imageReference: Reference? {
@@ -420,11 +392,11 @@ extension Dispatcher {
     }
 
     /// Returns the constraints under which the vertex may run; a later entry applies if no node satisfies the earlier ones.
-    func constraints(of work: Work, hasSecrets: Bool) throws(VertexFailure) -> [PlacementConstraints] {
+    func constraints(of work: Work) throws(VertexFailure) -> [PlacementConstraints] {
         let operation = work.vertex.operation
         // If no other node may run the step, it runs without the optional devices that this node lacks.
         let requiresOptionalDevices =
-            work.assignment.requiresOptionalDevices && !hasSecrets && !dialer.livePeers.isEmpty
+            work.assignment.requiresOptionalDevices && !dialer.livePeers.isEmpty
         var own = try PlacementConstraints(
             of: operation, granted: work.step.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
         let scopeLabels = work.scopeLimits.constraints.compactMap { LabelConstraint(flag: $0) }
@@ -441,11 +413,10 @@ extension Dispatcher {
         }
         if case .exec = operation.op {
             own.needsIsolation = !work.step.build.egress.allowLoopback
-            if hasSecrets { own.coordinator = dialer.selfID }
             return withBuildLabels(own)
         }
         // The coordinator has resolved a repository's ref, so it is known to reach the remote.
-        if hasSecrets || SourceIdentification.repository(of: work.vertex) != nil { return [coordinatorOnly] }
+        if SourceIdentification.repository(of: work.vertex) != nil { return [coordinatorOnly] }
         // Other operations run no program. They only prefer the nodes where the steps that follow them can run.
         let preferred = withBuildLabels(own)
         own.platform = nil

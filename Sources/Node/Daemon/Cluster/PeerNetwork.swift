@@ -99,11 +99,11 @@ struct PeerNetwork: Sendable {
                 datagramBytesMax: membership.directBytesMax),
             cluster: cluster, jobs: jobs, savePath: savedMap, origin: origin, logger: logger, loadChanged: loadChanged)
         keys = KeyShell(
-            ring: root.ring, links: links, cluster: cluster, path: root.path + "/keyring",
+            ring: root.ring, links: links, cluster: cluster, file: root.ringFile,
             graceSeconds: UInt64(settings.cluster.keyGracePeriod.components.seconds), logger: logger,
             loadChanged: loadChanged,
             mapKeyChanged: { [digests] in await digests.rekey($0) })
-        tokens = try AccessTokenSigner(clusterName: settings.cluster.name) { [keys] in keys.ring }
+        tokens = AccessTokenSigner(clusterName: settings.cluster.name) { [keys] in keys.ring }
         discovery =
             settings.cluster.usesMulticastDNS
             ? MDNSDiscovery(

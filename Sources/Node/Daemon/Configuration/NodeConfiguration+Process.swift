@@ -17,6 +17,8 @@ extension NodeConfiguration {
     package struct ProcessValues: Sendable {
         /// The contents of `cluster.keyFile`, or nil without one.
         package var keys: ClusterKeyRing?
+        /// The key of a node without a key file, which the nodes of one account share; if nil, a random one is used.
+        package var accountKey: ClusterKey?
         /// The address that the HTTP server is bound to, or nil if it is off.
         package var httpAddress: PeerAddress?
         package var httpHasTLS = false
@@ -60,10 +62,5 @@ extension NodeConfiguration {
         ///
         /// GC waits this long before it evicts.
         package var evictionDelay = Duration.milliseconds(500)
-
-        /// Whether only nodes with the key can join.
-        ///
-        /// Without a key, any program on this machine can.
-        package var hasClusterKey: Bool { keys?.hasClusterKey ?? false }
     }
 }

@@ -211,7 +211,7 @@ package struct NodeConfiguration: Sendable {
                 help: "Maximum time to finish work and replicate the cache before the node stops; 0 stops at once"),
             Setting(
                 \.cluster.keyGracePeriod, .duration(max: day * 7), .flag("key-grace"), key: "cluster.key-grace",
-                help: "Time for which a retired cluster key is still accepted"),
+                help: "Time for which a retired cluster key still admits former members"),
             Setting(
                 \.cluster.replicatesContexts, .boolean, .variable("PEERBUILD_CONTEXT_COPIES"),
                 key: "cluster.context-copies",

@@ -34,8 +34,8 @@ extension Doctor {
                     remedy: "compare `peerbuild keys list` on both; this is normal for some seconds during a rotation"))
         } else if !findings.contains(where: { $0.check == .key }) {
             let message =
-                settings.process.hasClusterKey
-                ? "the cluster key is loaded" : "no cluster key: only this machine can join"
+                settings.process.keys != nil
+                ? "the cluster key is loaded" : "no key file: only this account's nodes on this machine can join"
             findings.append(Finding(.ok, .key, message))
         }
         return findings

@@ -69,11 +69,6 @@ extension NodeConfiguration {
         }
         return rules + [
             (
-                admitsStrangers && cluster.keyFile == nil,
-                "untrusted builds are expected, but without a cluster key any program on this machine can join",
-                "set --cluster-key-file"
-            ),
-            (
                 admitsStrangers && !api.authenticatesClients && !api.tcpAddresses.isEmpty,
                 "untrusted builds are expected, but every TCP client is an administrator in the root scope",
                 "set --tlscacert, --tlscert and --tlskey"
@@ -129,8 +124,8 @@ extension NodeConfiguration {
     /// The reasons why no client can log in at this node.
     private func loginWarnings(_ clusterSignsLogins: Bool?) -> [Warning] {
         guard usesLogins else { return [] }
-        // Without a cluster key, a node forwards no login.
-        let hasSigner = login.authorityKey != nil || cluster.keyFile != nil && clusterSignsLogins != false
+        let mayHavePeers: Bool = cluster.keyFile != nil || !cluster.join.isEmpty
+        let hasSigner = login.authorityKey != nil || clusterSignsLogins ?? mayHavePeers
         let unreachable = "no client can log in at this node, because"
         let address = http.address.requested
         let rules: [Warning] = login.rules.enumerated().flatMap { index, rule in

@@ -11,7 +11,6 @@ internal import Tasks
 /// The saved images, for the client API.
 struct NodeImages: SavedImageBackend {
     let settings: NodeConfiguration
-    let hasClusterKey: Bool
     let service: SavedImageService
     let savedBlobs: SavedBlobs
     let pusher: SavedImagePush
@@ -33,7 +32,7 @@ struct NodeImages: SavedImageBackend {
         }
         let run: @Sendable () async throws -> Void = {
             try await activities.runPush(of: push.client, in: push.clientScope) {
-                try await pusher.push(push, hasClusterKey: hasClusterKey, progress: progress)
+                try await pusher.push(push, progress: progress)
             }
         }
         guard let timeout = ScopeLimits(of: push.clientScope, in: settings.scopes).buildTimeout else {

@@ -28,7 +28,7 @@ struct BuildParts: Sendable {
         scheduler = SchedulerShell(executor: steps.executor, dialer: cluster, clock: cluster.clock)
         dispatcher = Dispatcher(
             scheduler: scheduler, executor: steps.executor, dialer: cluster, clock: cluster.clock,
-            hasClusterKey: base.hasClusterKey, placementTimeout: settings.cluster.placementTimeout, jobs: base.jobs,
+            placementTimeout: settings.cluster.placementTimeout, jobs: base.jobs,
             logger: base.logger)
         contents = ContentDigests(fetcher: cache.fetcher, disk: cache.disk, dialer: cluster)
         let metadata = SourceMetadata(
@@ -40,7 +40,7 @@ struct BuildParts: Sendable {
             mounts: steps.mounts)
         let coordinator = Coordinator(
             .init(
-                platforms: settings.worker.platforms, hasClusterKey: base.hasClusterKey,
+                platforms: settings.worker.platforms,
                 provenanceFields: try ProvenanceFieldFiles.read(settings.provenanceDirectory),
                 frontends: settings.frontends, scopes: scopes),
             dialer: cluster, solver: solver, fetcher: cache.fetcher, exports: sources.exports, metadata: metadata,
@@ -72,7 +72,7 @@ struct BuildParts: Sendable {
         let store = try HistoryStore(root: stores.root + "/history", limits: limits, logger: base.logger) {
             stores.corruption.record(.blob, $0)
         }
-        let own = LocalCoordinator(builds: base.settings.process.runningBuilds, hasClusterKey: base.hasClusterKey)
+        let own = LocalCoordinator(builds: base.settings.process.runningBuilds)
         return ClusterHistory(
             store: store, own: own, dialer: base.cluster, jobs: base.jobs, logger: base.logger, bucket: blobs.bucket
         ) { document, holders in

@@ -46,7 +46,7 @@ struct CacheParts: Sendable {
         blobIndex = try LayerBlobIndex(directory: stores.root + "/layer-blobs")
         blobFetcher = BlobFetcher(
             content: stores.blobs, proofs: blobIndex.proofs, dialer: base.cluster, counters: base.counters,
-            hasClusterKey: base.hasClusterKey, bucket: bucket, logger: logger)
+            bucket: bucket, logger: logger)
         fetcher = LayerFetcher(
             snapshots: stores.snapshots, blobs: blobFetcher, dialer: base.cluster, counters: base.counters,
             leases: leases, integrity: integrity, disk: disk, logger: logger)

@@ -28,7 +28,6 @@ struct ClusterParts: Sendable {
 
     var stores: NodeStores { root.stores }
     var cluster: ClusterShell { peers.cluster }
-    var hasClusterKey: Bool { root.ring.hasClusterKey }
 
     /// Opens the root directory, cleans up after a crash, and binds the peer port.
     init(_ settings: NodeConfiguration, logger: Logger) async throws {
@@ -47,7 +46,7 @@ struct ClusterParts: Sendable {
             seedTimeout: seedTimeout ?? .zero, remembersPeers: peers.remembersPeers, logger: logger)
         logins = LoginService(
             settings.login, policies: settings.scopes, sign: settings.process.signCertificate,
-            hasClusterKey: settings.process.hasClusterKey, dialer: cluster,
+            dialer: cluster,
             isRevoked: { [revoked] in revoked.revokes($0) }, jobs: jobs, logger: logger)
         signIns = try SignInService(
             logins, pageURL: settings.http.dashboardURL, authorityPath: settings.api.tlsCA, tokens: peers.tokens,

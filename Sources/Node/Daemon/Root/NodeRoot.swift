@@ -21,6 +21,8 @@ struct NodeRoot: Sendable {
     let bootID: UInt64
     let stores: NodeStores
     let ring: ClusterKeyRing
+    /// Nil without a key file.
+    let ringFile: KeyRingFile?
 
     var path: String { stores.root }
 
@@ -49,13 +51,16 @@ struct NodeRoot: Sendable {
         stores = NodeStores(
             root: root, snapshots: snapshots, blobs: blobs, records: records, corruption: corruption)
         snapshots.setSizes(try stores.records.layerSizes())
-        guard settings.process.hasClusterKey || settings.cluster.bind.isLoopback else {
+        guard settings.process.keys != nil || settings.cluster.bind.isLoopback else {
             throw NodeError.publicBind(settings.cluster.bind)
         }
-        ring = try ClusterKeyRing.atStart(
-            keyFile: settings.process.keys ?? .withoutKey(), kept: root + "/keyring",
-            now: UInt64(settings.process.startSeconds))
-        try ring.keep(at: root + "/keyring")
+        ringFile = try settings.process.keys.map {
+            try KeyRingFile.open(root + "/keyring", keyFile: $0, now: UInt64(settings.process.startSeconds))
+        }
+        ring = try ringFile?.ring ?? ClusterKeyRing(primary: settings.process.accountKey ?? .generate())
+        if let ringFile, ringFile.wasReplaced {
+            logger.notice("the key file was replaced, so the keys that this node had before admit nobody")
+        }
         RootMetadata(root: root).adopt(as: settings.name, layers: snapshots.totals.layers, logger)
     }
 

@@ -26,8 +26,6 @@ package protocol StepRunner: Sendable {
     func refreshCapabilities(for constraints: PlacementConstraints)
     /// Lowers a build's priority and step timeout to what this node allows its cache scope.
     func restrict(_ build: inout BuildIdentity)
-    /// Whether the client has registry credentials for the image; true if it does not answer.
-    func hasCredentials(for image: Reference, session: (any StepSession)?) async -> Bool
     /// Returns the share of the disk that a cache scope's work is charged to; nil if the disk is simulated.
     func diskAccount(of scope: CacheScope) -> (any DiskAccount)?
     /// Prepares for an exec step while its claim is pending.

@@ -77,11 +77,6 @@ package struct WorkerStepRunner: StepRunner {
         ScopeLimits(of: build.scope, in: capabilities.scopes).restrict(&build)
     }
 
-    package func hasCredentials(for image: Reference, session: (any StepSession)?) async -> Bool {
-        // The scope is irrelevant, because no request is sent.
-        (try? await images.hasCredentials(for: image, credentials: SessionCredentials(session, scope: .root))) ?? true
-    }
-
     package func diskAccount(of scope: CacheScope) -> (any DiskAccount)? { disk.account(of: scope) }
 
     package func warmUp() { steps.warmUp() }

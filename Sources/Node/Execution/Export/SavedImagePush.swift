@@ -30,16 +30,14 @@ package struct SavedImagePush: Sendable {
     }
 
     /// Pushes from this node if it is a holder, else from another holder, and else by fetching the blobs.
-    ///
-    /// Without a cluster key, the client's credentials stay on this node.
     package func push(
-        _ push: ImagePush, hasClusterKey: Bool, progress: @escaping @Sendable (String) -> Void
+        _ push: ImagePush, progress: @escaping @Sendable (String) -> Void
     )
         async throws
     {
         // Other machines cannot reach a registry on this node's loopback interface.
         let isReachable = !RegistryClient.isLoopback(push.destination.host) || dialer.sharesLoopback
-        let canDelegate = hasClusterKey && isReachable && !push.image.holders.contains(dialer.selfID)
+        let canDelegate = isReachable && !push.image.holders.contains(dialer.selfID)
         for holder in push.image.holders where canDelegate && dialer.mayGetCredentials(holder) {
             progress("pushing from node \(dialer.name(of: holder))")
             do { return try await self.push(push, at: holder, progress) } catch {

@@ -14,12 +14,9 @@ extension PeerService {
 package struct SessionServer: NodeComponent {
     /// Returns the sessions of a requester; nil if its clients have disconnected.
     let session: @Sendable (Requester) async -> (any StepSession)?
-    /// Secrets, credentials and SSH agents are served only in a cluster with a key.
-    let hasClusterKey: Bool
 
-    package init(session: @escaping @Sendable (Requester) async -> (any StepSession)?, hasClusterKey: Bool) {
+    package init(session: @escaping @Sendable (Requester) async -> (any StepSession)?) {
         self.session = session
-        self.hasClusterKey = hasClusterKey
     }
 
     package func register(in services: inout PeerServiceRegistry) {
@@ -36,20 +33,6 @@ package struct SessionServer: NodeComponent {
                 Peerbuild_Peer_V1_SessionReply.with { $0.error = "the client has disconnected" })
             await stream.finish()
             return
-        }
-        switch request.kind {
-        // Steps that need them stay on the coordinator. A remote step that this client only shares gets an empty
-        // response.
-        case .secret where !hasClusterKey, .credentialsHost where !hasClusterKey, .hasSshAgent_p where !hasClusterKey,
-            .registryToken where !hasClusterKey:
-            try await stream.send(Peerbuild_Peer_V1_SessionReply())
-            return await stream.finish()
-        case .sshAgent where !hasClusterKey:
-            throw PeerCallError.malformed("an SSH agent request without a cluster key")
-        // Otherwise anybody who reaches the port could write to a client's disk.
-        case .fileOutput where !hasClusterKey, .directoryOutput where !hasClusterKey:
-            throw PeerCallError.malformed("an export to a client without a cluster key")
-        default: break
         }
         switch (request.kind, session as? any ClientSession) {
         case (.sshAgent(let id), _): return try await forward(try await session.connectSSHAgent(id), stream)

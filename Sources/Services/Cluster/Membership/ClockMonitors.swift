@@ -40,7 +40,7 @@ struct ClockJumpDetector: Sendable {
 
 /// Detects that this machine may be a virtual machine that was restored from a snapshot.
 ///
-/// A restored process would reuse nonces. The only sign is that the wall clock, once corrected, is ahead of the clock
+/// A restored process would reuse the nonces of its links. The only sign is that the wall clock, once corrected, is ahead of the clock
 /// that counts only while the machine runs (clock_gettime(2)). A suspend looks the same, but a false alarm then costs
 /// nothing: peers considered the node gone anyway.
 struct SnapshotRestoreDetector: Sendable {

@@ -243,8 +243,10 @@ package actor MembershipShell {
         if let jump = change.jump { output(.clockJumped(jump)) }
     }
 
-    /// Switches to a new boot ID, because a restored process may already have used its next nonces.
+    /// Closes all links and switches to a new boot ID, because a restored process repeats the counters of both.
     private func advanceBootIDAfterRestore(after gap: Duration) {
+        // At once: storing the boot ID can take long, or fail.
+        links.assumeIsolated { $0.closeAllLinks(reason: "this machine may have been restored from a snapshot") }
         guard !hasLeft, leaving.isEmpty else { return }
         let (bootID, seconds) = (membership.own.bootID, gap.components.seconds)
         jobs.start {

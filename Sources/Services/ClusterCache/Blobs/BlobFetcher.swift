@@ -65,24 +65,19 @@ package struct BlobFetcher: Sendable {
     /// The nodes that have sent corrupt blobs or layers.
     let reputation = PeerReputation()
     let logger: Logger
-    /// Whether the cluster has a key, which is required to send clients' credentials to members.
-    ///
-    /// Without credentials, members only pull public blobs; this node pulls the others from the registry itself.
-    let hasClusterKey: Bool
     private let downloads = Downloads()
     /// Has the blobs of saved images.
     package let bucket: (any CacheBucket)?
 
     package init(
         content: ContentStore, proofs: BlobProofs, dialer: any PeerDialer, counters: RuntimeCounters,
-        hasClusterKey: Bool, bucket: (any CacheBucket)? = nil, logger: Logger
+        bucket: (any CacheBucket)? = nil, logger: Logger
     ) {
         self.bucket = bucket
         self.content = content
         self.proofs = proofs
         self.dialer = dialer
         self.counters = counters
-        self.hasClusterKey = hasClusterKey
         self.logger = logger
     }
 
@@ -395,7 +390,7 @@ package struct BlobFetcher: Sendable {
     private func receive(_ download: BlobDownload, _ call: Call) async throws -> Bool {
         var fetch = Self.request(for: download.blob, from: download.written, call.registry)
         fetch.pull = call.isOwner
-        let mayGetCredentials = hasClusterKey && dialer.mayGetCredentials(call.peer)
+        let mayGetCredentials = dialer.mayGetCredentials(call.peer)
         let credentials = mayGetCredentials ? call.registry?.credentials : nil
         return try await dialer.withStream(call.queueDeadline == nil ? .image : .blob, to: call.peer) { stream in
             try await stream.send(ShareMessage.fetch(fetch).proto)

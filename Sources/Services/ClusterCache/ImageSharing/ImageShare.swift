@@ -47,8 +47,7 @@ package final class ImageShare: ImageSharing {
     package func resolutionFromPeers(
         of reference: Reference, to reader: ResolutionCache.Client
     ) async -> CachedResolution? {
-        // A credentials hash allows guessing passwords offline.
-        let hashes = fetcher.hasClusterKey ? reader.credentialHashes.map(\.digest).sorted() : []
+        let hashes = reader.credentialHashes.map(\.digest).sorted()
         var query = Peerbuild_Peer_V1_ImageMessage.Resolve()
         query.reference = reference.description
         query.scope = reader.scope.path

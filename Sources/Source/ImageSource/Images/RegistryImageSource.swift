@@ -150,15 +150,6 @@ package final class RegistryImageSource: Sendable {
         return await access(reference, NoCredentials(scope: scope)) { _ in }.blobs.hasSupplied(documents: [document])
     }
 
-    /// Whether there are credentials for the reference's registry or one of its mirrors.
-    ///
-    /// Also true if the reference has only ever resolved with credentials, because a client may have just a token.
-    package func hasCredentials(for reference: Reference, credentials: any CredentialSource) async throws -> Bool {
-        if saved.isOwn(host: reference.host) { return false }
-        if await resolutions.isPrivate(reference) { return true }
-        return try await !access(reference, credentials) { _ in }.credentialHashes().isEmpty
-    }
-
     /// Fetches one blob of a repository into the content store, with the session's credentials.
     ///
     /// If the repository has supplied the blob before, only access is checked.

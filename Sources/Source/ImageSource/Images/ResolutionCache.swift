@@ -78,11 +78,6 @@ package actor ResolutionCache {
         newest(reference, reader)?.descriptor
     }
 
-    /// Whether the reference has been resolved, but never anonymously.
-    func isPrivate(_ reference: Reference) -> Bool {
-        entries[reference]?.allSatisfy { !$0.client.credentialHashes.isEmpty } ?? false
-    }
-
     /// Like `known`, but only if the resolution is recent enough to replace an unavailable registry.
     package func recent(_ reference: Reference, to reader: Client) -> CachedResolution? {
         guard let known = newest(reference, reader) else { return nil }

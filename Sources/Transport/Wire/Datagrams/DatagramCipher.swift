@@ -5,24 +5,22 @@ package import Sodium
 ///
 /// | offset | size | field |
 /// | --- | --- | --- |
-/// | 0 | 1 | version (high 4 bits), flags (low 4 bits; 1: bound to the receiver; 2: padded) |
+/// | 0 | 1 | protocol number (high 4 bits), flags (low 4 bits; 1: bound to the receiver; 2: padded) |
 /// | 1 | 1 | key ID |
 /// | 2 | 2 | cluster tag, by which foreign packets are dropped before any cryptography |
-/// | 4 | 24 | the nonce: node ID, boot ID and counter, big-endian |
-/// | 28 | n | encrypted records; if padded, followed by 0x80 and zeros |
-/// | 28 + n | 16 | tag |
+/// | 4 | 8 | node ID, big-endian |
+/// | 12 | 24 | the nonce: boot ID and counter, big-endian, and 8 random bytes |
+/// | 36 | n | encrypted records; if padded, followed by 0x80 and zeros |
+/// | 36 + n | 16 | tag |
 ///
 /// The associated data is the header, the cluster name and, for a bound packet, the receiver's node ID and boot ID.
-/// Only that node can decrypt a bound packet, and only until it restarts. The counter continues across key changes and
-/// a boot ID is never reused, so no nonce repeats.
-///
-/// The version is independent of `ProtocolVersions`. Packets of an unknown version are dropped, counted and logged, so
-/// a release must keep sending the version that the previous release reads.
+/// Only that node can decrypt a bound packet, and only until it restarts. A process that is restored from a VM snapshot
+/// repeats its boot ID and counters, so every packet takes new random bytes from the kernel.
 package struct DatagramCipher: Sendable {
     /// The bytes that encryption adds to a datagram.
     package static let overhead = headerBytes + SealingKey.tagBytes
-    static let headerBytes = 28
-    private static let version: UInt8 = 1
+    static let headerBytes = 36
+    static let nonceOffset: Int = headerBytes - SealingKey.nonceBytes
     private static let boundFlag: UInt8 = 1
     private static let paddedFlag: UInt8 = 2
     private static let paddingMark: UInt8 = 0x80
@@ -118,7 +116,7 @@ package struct DatagramCipher: Sendable {
         let plain = bytes.count + padding
         counter += 1
         var packet = [UInt8](unsafeUninitializedCapacity: plain + Self.overhead) { buffer, count in
-            var flags = Self.version << 4
+            var flags = PeerProtocol.number << 4
             if receiver != nil { flags |= Self.boundFlag }
             if padding > 0 { flags |= Self.paddedFlag }
             buffer[0] = flags
@@ -128,6 +126,7 @@ package struct DatagramCipher: Sendable {
             Self.put(own.node, at: 4, in: buffer)
             Self.put(own.bootID, at: 12, in: buffer)
             Self.put(counter, at: 20, in: buffer)
+            Self.put(RandomBytes.seed(), at: 28, in: buffer)
             _ = buffer[Self.headerBytes...].update(fromContentsOf: bytes)
             if padding > 0 {
                 buffer[(Self.headerBytes + bytes.count)...].update(repeating: 0)
@@ -137,7 +136,8 @@ package struct DatagramCipher: Sendable {
             associate(UnsafeRawBufferPointer(rebasing: UnsafeRawBufferPointer(buffer)[..<Self.headerBytes]), receiver)
         }
         key.sealing.seal(
-            &packet, range: Self.headerBytes..<Self.headerBytes + plain, nonceAt: 4, authenticating: associated)
+            &packet, range: Self.headerBytes..<Self.headerBytes + plain, nonceAt: Self.nonceOffset,
+            authenticating: associated)
         return packet
     }
 
@@ -145,7 +145,7 @@ package struct DatagramCipher: Sendable {
     package func rejects(_ packet: UnsafeRawBufferPointer, now: UInt64) -> DatagramDrop? {
         guard packet.count >= Self.overhead else { return .truncated }
         guard packet.count <= WireLimits.datagramBytesMax + Self.overhead else { return .oversized }
-        guard packet[0] >> 4 == Self.version, packet[0] & 15 <= Self.boundFlag | Self.paddedFlag else {
+        guard packet[0] >> 4 == PeerProtocol.number, packet[0] & 15 <= Self.boundFlag | Self.paddedFlag else {
             return .unknownVersion
         }
         let label = Self.label(packet)
@@ -170,7 +170,8 @@ package struct DatagramCipher: Sendable {
             if let until = key.retiredUntil, until <= now { continue }
             guard
                 let range = key.sealing.open(
-                    &packet, range: Self.headerBytes..<packet.count, nonceAt: 4, authenticating: associated)
+                    &packet, range: Self.headerBytes..<packet.count, nonceAt: Self.nonceOffset,
+                    authenticating: associated)
             else { continue }
             let opened = packet.withUnsafeBytes { bytes in
                 Opened(

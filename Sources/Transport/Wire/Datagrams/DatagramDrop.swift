@@ -4,11 +4,11 @@ package enum DatagramDrop: String, Sendable, Hashable, CaseIterable {
     case oversized
     /// Too short for an envelope.
     case truncated
-    /// An unknown version of the envelope, or unknown flags.
+    /// Another protocol number, or unknown flags.
     case unknownVersion
     /// From another cluster, or encrypted with a key that this node never had.
     case foreign
-    /// Encrypted with a key whose grace period has ended.
+    /// Encrypted with a retired key, after its grace period or by a node that was no member.
     case retiredKey
     /// It has this cluster's tag but fails authentication: corrupt, forged, or bound to another receiver.
     case forged
@@ -28,7 +28,8 @@ package enum DatagramDrop: String, Sendable, Hashable, CaseIterable {
         switch self {
         case .oversized: "too long for this protocol"
         case .truncated: "too short for this protocol"
-        case .unknownVersion: "of another protocol or version; check that all nodes run the same release"
+        case .unknownVersion:
+            "not of peer protocol \(PeerProtocol.number); if they come from a node of protocol 2, upgrade that node"
         case .foreign: "not encrypted with this cluster's key; check cluster keys and cluster names"
         case .retiredKey: "encrypted with a retired key; give that node the current key and restart it"
         case .forged: "corrupt, forged or meant for another node"

@@ -1,3 +1,4 @@
+internal import ClusterKeys
 package import ClusterModel
 internal import Glibc
 internal import Logging
@@ -60,6 +61,7 @@ extension PeerLinks {
         guard let kernelSource = incoming.kernelSource, let address = addresses.name(of: kernelSource) else { return }
         let peer = PeerID(rawValue: opened.node)
         guard peer != peerID else { return telemetry.drop(.cloned, address.host) }
+        guard !opened.isRetired else { return offerKeys(to: peer, at: address, for: opened.key, now: unixSeconds) }
         let sender = DatagramCipher.Receiver(node: opened.node, bootID: opened.bootID)
         let datagram = ReceivedDatagram(bytes: bytes, source: address, sender: peer, senderBootID: opened.bootID)
         switch replays.admit(node: opened.node, bootID: opened.bootID, counter: opened.counter) {
@@ -71,12 +73,22 @@ extension PeerLinks {
         }
         telemetry.counted.datagramsIn += 1
         telemetry.counted.datagramBytesIn += UInt64(packet.count)
-        if opened.isRetired { telemetry.counted.datagramsUnderRetiredKey += 1 }
         validator.recordReceived(sender, at: address, bytes: packet.count, isBound: opened.isBound, now: now)
         if !opened.isPrimary {
             peerKeys.recordMismatch(opened.key, of: peer, at: address, sealing: datagramCipher.sealingKey, now: now)
         }
         deliver(datagram)
+    }
+
+    /// Handles a packet under a retired key, whose content is ignored: whoever has that key can name any sender.
+    ///
+    /// A former member gets the current keys over a link, on which it must prove its identity.
+    private func offerKeys(to peer: PeerID, at address: PeerAddress, for key: KeyFingerprint, now unixSeconds: UInt64) {
+        guard configuration.keys.admits(peer, with: key, at: unixSeconds) else {
+            return telemetry.drop(.retiredKey, address.host)
+        }
+        telemetry.counted.datagramsUnderRetiredKey += 1
+        peerKeys.recordMismatch(key, of: peer, at: address, sealing: datagramCipher.sealingKey, now: now)
     }
 
     private func deliver(_ datagram: ReceivedDatagram) {
@@ -102,7 +114,7 @@ extension PeerLinks {
         guard bootID > configuration.bootID, !isStopped else { return }
         configuration.bootID = bootID
         datagramCipher.advanceBootID(bootID)
-        for link in table.all { close(link, "this node switched to a new boot ID") }
+        closeAllLinks(reason: "this node switched to a new boot ID")
     }
 
     /// Binds packets for `address` to this node and boot ID from the member table, and closes links to its earlier
@@ -135,7 +147,7 @@ package struct ReceivedDatagram: Sendable, Hashable {
     package let bytes: [UInt8]
     /// The source address, to which replies go.
     package let source: PeerAddress
-    /// The node ID in its nonce.
+    /// The node ID in its header.
     ///
     /// Any holder of the cluster key could forge it; only links prove identities.
     package let sender: PeerID

@@ -19,7 +19,6 @@ final class Link {
     /// Set when the handshake completes.
     private(set) var peer: PeerID?
     private(set) var bootID: UInt64 = 0
-    private(set) var protocolVersion: UInt8 = 0
     var lastReceived: ContinuousClock.Instant
     var isPingPending = false
     /// Whether TCP is connected; the handshake may still be running.
@@ -53,10 +52,9 @@ final class Link {
     }
 
     /// Records the result of the handshake.
-    func establish(peer: PeerID, bootID: UInt64, protocolVersion: UInt8, at now: ContinuousClock.Instant) {
+    func establish(peer: PeerID, bootID: UInt64, at now: ContinuousClock.Instant) {
         self.peer = peer
         self.bootID = bootID
-        self.protocolVersion = protocolVersion
         idleSince = now
     }
 
@@ -71,9 +69,9 @@ final class Link {
 
     /// Returns the link's state and traffic; nil before the handshake completes.
     func report(at now: ContinuousClock.Instant) -> LinkReport? {
-        guard let peer, let algorithm = machine.algorithm else { return nil }
+        guard let peer, let cipher = machine.cipher else { return nil }
         return LinkReport(
-            peer: peer, address: address, isDialer: isDialer, cipher: algorithm.description,
+            peer: peer, address: address, isDialer: isDialer, cipher: cipher,
             age: started.duration(to: now), openStreams: handles.count, sent: machine.sent,
             received: machine.received)
     }
@@ -114,9 +112,15 @@ extension Link {
             machine.filled(count)
             advance(in: links)
         case .bytes: preconditionFailure("bytes from a connection that reads into blocks")
-        case .end: links.close(self, "the peer closed the connection")
-        case .failed(let error): links.close(self, error.description)
+        case .end: links.close(self, explain("the peer closed the connection"))
+        case .failed(let error): links.close(self, explain(error.description))
         }
+    }
+
+    /// A node of this protocol answers even a wrong key, with a TLS alert.
+    private func explain(_ end: String) -> String {
+        guard isDialer, !machine.hasReceived else { return end }
+        return "\(end) without an answer, as a node of peer protocol 2 does; this node speaks \(PeerProtocol.number)"
     }
 
     /// Processes all buffered input.
@@ -169,7 +173,7 @@ extension Link {
         _ batch: RecordBatch, in links: isolated PeerLinks, _ work: @escaping @Sendable (RecordBatch) -> Void,
         then done: @escaping @Sendable (Link, isolated PeerLinks) -> Void
     ) -> Bool {
-        guard links.configuration.usesCipherThreads, batch.textBytes >= WireLimits.offloadedBytesMin else {
+        guard links.configuration.usesCipherThreads, batch.range.count >= WireLimits.offloadedBytesMin else {
             return false
         }
         let number = number

@@ -5,8 +5,8 @@ internal import UVLoop
 
 /// The protocol state of one link, without I/O: bytes in, events and bytes out.
 ///
-/// It runs the handshake, then exchanges records of frames. A direction's cipher can leave with a batch of records;
-/// that direction waits for its return while the other continues.
+/// It runs the handshake, then exchanges frames over TLS. A batch of one direction can leave for another thread; that
+/// direction waits for its return while the other continues.
 package struct LinkMachine {
     package enum Event: Equatable {
         case established(peer: PeerID, bootID: UInt64)
@@ -23,30 +23,33 @@ package struct LinkMachine {
     }
 
     private var handshake: Handshake?
-    private var handshakeOutput: [UInt8] = []
-    /// Nil during the handshake and while a batch has it.
-    private var sealing: RecordCipher?
-    private var opening: RecordCipher?
+    private let session: TLSSession
+    private var isHandshakeWritten: Bool = false
+    private var isSealing: Bool = false
+    private var isOpening: Bool = false
     private var inbound: InboundBytes
+    /// The start of a frame whose end has not been decrypted yet.
+    private var partialFrame: (block: ByteBlock, end: Int)?
     private let pool: BlockPool
-    private(set) var algorithm: RecordAlgorithm?
-    /// The peer's protocol versions, once the handshake is complete.
-    private(set) var peerVersions = ProtocolVersions(oldest: 0, newest: 0)
+    /// The cipher suite, the cluster key and the peer's protocol number, once the handshake is complete.
+    private(set) var cipher: String?
+    private(set) var key: KeyFingerprint?
+    private(set) var peerProtocol: UInt8 = 0
     private(set) var sent = LinkReport.Direction()
     private(set) var received = LinkReport.Direction()
     var streams: StreamMultiplexer
-    /// The cluster key of the handshake, once it is complete.
-    private(set) var key: KeyFingerprint?
 
     package init(role: Handshake.Role, configuration: PeerLinkConfiguration, pool: BlockPool = BlockPool()) throws {
-        var handshake = try Handshake(role: role, configuration: configuration)
-        if role == .dialer { handshakeOutput = handshake.hello() }
+        let handshake = try Handshake(role: role, configuration: configuration)
         self.handshake = handshake
+        session = handshake.session
         self.pool = pool
         inbound = InboundBytes(pool: pool)
-        streams = StreamMultiplexer(isDialer: role == .dialer)
+        streams = StreamMultiplexer(isDialer: role != .listener)
     }
 
+    /// Whether the other side has sent anything.
+    var hasReceived: Bool { handshake?.hasReceived ?? true }
     var isEstablished: Bool { handshake == nil }
 
     // MARK: Input
@@ -67,80 +70,72 @@ package struct LinkMachine {
     /// - Throws: `Handshake.Failure` before the link is established and `LinkProtocolError` after; both end the link.
     mutating func next() throws -> Inbound {
         if handshake != nil { return try nextOfHandshake() }
-        guard let cipher = opening else { return .waiting }
-        let (texts, bytes) = try inbound.records(bytesMax: WireLimits.batchBytesMax)
-        guard !texts.isEmpty, let (block, end) = inbound.detach(bytes) else { return .waiting }
-        opening = nil
-        return .open(RecordBatch(block: block, texts: texts, end: end, cipher: cipher))
+        guard !isOpening, let (source, range) = inbound.detach() else { return .waiting }
+        isOpening = true
+        let (block, end) = partialFrame.take() ?? (pool.take(), 0)
+        return .open(RecordBatch(session, source: source, range: range, block: block, end: end))
     }
 
     /// Processes a decrypted batch.
     mutating func opened(_ batch: RecordBatch) throws -> [Event] {
-        opening = batch.cipher
-        received = batch.cipher.passed
-        if let failure = batch.failure { throw failure }
-        var events: [Event] = []
-        for text in batch.texts { events += try streams.receive(batch.block.bytes(text)).map { .stream($0) } }
-        pool.recycle(batch.block)
-        return events
+        isOpening = false
+        pool.recycle(batch.source)
+        received.add(try batch.result.get(), bytes: batch.range.count)
+        let block = batch.block
+        let completeBytes = try FrameReader.completeBytes(in: block.bytes(0..<batch.end))
+        let events = try streams.receive(block.bytes(0..<completeBytes))
+        let rest = batch.end - completeBytes
+        if rest > 0 {
+            block.start.update(from: block.start + completeBytes, count: rest)
+            partialFrame = (block, rest)
+        } else {
+            pool.recycle(block)
+        }
+        return events.map { .stream($0) }
     }
 
     private mutating func nextOfHandshake() throws -> Inbound {
-        guard var current = handshake, inbound.count >= current.bytesWanted else { return .waiting }
-        let (answer, result) = try current.receive(inbound.take(current.bytesWanted))
-        handshakeOutput += answer
-        guard let result else {
-            handshake = current
-            return .events([])
-        }
-        handshake = nil
-        sealing = result.sealing
-        opening = result.opening
-        algorithm = result.sealing.algorithm
+        var current = handshake
+        let result = try inbound.consume { try current?.receive(&$0) }
+        handshake = result == nil ? current : nil
+        guard let result else { return .waiting }
+        cipher = session.cipher
         key = result.key
-        peerVersions = result.peerVersions
-        let peer = PeerID(rawValue: NodeIdentity.id(ofPublicKey: result.peerPublicKey))
-        return .events([.established(peer: peer, bootID: result.peerBootID)])
+        peerProtocol = result.peer.protocolNumber
+        return .events([.established(peer: result.peer.id, bootID: result.peer.bootID)])
     }
 
     // MARK: Output
 
-    /// Returns the pending handshake bytes, which must be written before any record.
+    /// Returns the pending handshake bytes, which must be written before any batch.
     package mutating func takeHandshakeOutput() -> [UInt8] {
-        defer { handshakeOutput = [] }
-        return handshakeOutput
+        // Later calls must not wait for a cipher thread that has the session.
+        guard !isHandshakeWritten else { return [] }
+        isHandshakeWritten = isEstablished
+        return session.takeOutput()
     }
 
-    /// Returns the next records, to be encrypted on any thread and returned with `sealed`.
+    /// Returns the next frames, to be encrypted on any thread and returned with `sealed`.
     ///
     /// There is no batch if nothing is pending or another batch is outstanding.
     mutating func fill(bulkAllowance: inout Int) -> (batch: RecordBatch?, events: [Event]) {
-        guard let cipher = sealing else { return (nil, []) }
-        let block = pool.take()
-        var texts: [Range<Int>] = []
-        var events: [Event] = []
-        var end = 0
-        while block.capacity - end >= WireLimits.recordTextBytesMax + RecordCipher.overhead {
-            let start = end + RecordCipher.lengthBytes
-            var writer = FrameWriter(block.start + start, capacity: WireLimits.recordTextBytesMax)
-            events += streams.fill(&writer, bulkAllowance: &bulkAllowance).map { .stream($0) }
-            guard writer.count > 0 else { break }
-            texts.append(start..<start + writer.count)
-            end = start + writer.count + RecordCipher.overhead - RecordCipher.lengthBytes
-        }
-        guard !texts.isEmpty else {
-            pool.recycle(block)
+        guard isEstablished, !isSealing else { return (nil, []) }
+        let text = pool.take()
+        var writer = FrameWriter(text.start, capacity: WireLimits.batchBytesMax)
+        let events: [Event] = streams.fill(&writer, bulkAllowance: &bulkAllowance).map { .stream($0) }
+        guard writer.count > 0 else {
+            pool.recycle(text)
             return (nil, events)
         }
-        sealing = nil
-        return (RecordBatch(block: block, texts: texts, end: end, cipher: cipher), events)
+        isSealing = true
+        return (RecordBatch(session, source: text, range: 0..<writer.count, block: pool.take()), events)
     }
 
-    /// Takes back the cipher of an encrypted batch, whose bytes must be written next.
+    /// Takes back an encrypted batch, whose bytes must be written next.
     mutating func sealed(_ batch: RecordBatch) throws {
-        sealing = batch.cipher
-        sent = batch.cipher.passed
-        if let failure = batch.failure { throw failure }
+        isSealing = false
+        pool.recycle(batch.source)
+        sent.add(try batch.result.get(), bytes: batch.end)
     }
 }
 

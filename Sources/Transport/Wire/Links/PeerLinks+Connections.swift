@@ -106,12 +106,11 @@ extension PeerLinks {
                             + "give all nodes of a cluster the same --cluster-key-file and --cluster-name",
                         link.address.host)
                 }
-            } else if failure == .otherVersion {
-                telemetry.warn(
-                    .incompatibleVersion,
-                    "\(link.address.host) is refused: \(failure); run the same release on both nodes",
-                    link.address.host)
+            } else if failure == .protocol2 {
+                return refuse(link, peerProtocol: 2)
             }
+            // Send the TLS alert.
+            link.pump(in: self)
             fail(link, .handshakeFailed(address: link.address, reason: failure.description))
         case let failure as LinkProtocolError:
             if failure == .damaged { telemetry.counted.linksDamaged += 1 } else { telemetry.counted.linksViolated += 1 }
@@ -131,19 +130,32 @@ extension PeerLinks {
         }
     }
 
+    private func refuse(_ link: Link, peerProtocol: UInt8) {
+        let error = WireError.incompatibleVersion(
+            address: link.address, own: configuration.protocolNumber, peer: peerProtocol)
+        telemetry.warn(.incompatibleVersion, error.description, link.address.host)
+        // Send this node's proof, so that the peer logs the mismatch too.
+        link.pump(in: self)
+        fail(link, error)
+    }
+
     private func established(_ link: Link, _ peer: PeerID, _ bootID: UInt64) {
         guard peer != peerID else {
+            // The dialing end learns the cause from this end's proof.
+            link.pump(in: self)
             return fail(link, .handshakeFailed(address: link.address, reason: WireError.selfDialed))
         }
-        let (ours, theirs) = (configuration.versions, link.machine.peerVersions)
-        guard let version = ours.negotiate(with: theirs) else {
-            let error = WireError.incompatibleVersion(address: link.address, own: ours, peer: theirs)
-            telemetry.warn(.incompatibleVersion, error.description, link.address.host)
-            // Send the last handshake message, so that the peer logs the mismatch too.
-            link.pump(in: self)
-            return fail(link, error)
+        guard admits(peer, with: link.machine.key) else {
+            telemetry.counted.handshakesWithWrongKey += 1
+            let reason = "it uses a retired cluster key, and was no member when that key was retired"
+            telemetry.warn(
+                .retiredKey, "\(link.address.host) is refused: \(reason); give it the current key", link.address.host)
+            return fail(link, .handshakeFailed(address: link.address, reason: reason))
         }
-        link.establish(peer: peer, bootID: bootID, protocolVersion: version, at: now)
+        guard link.machine.peerProtocol == configuration.protocolNumber else {
+            return refuse(link, peerProtocol: link.machine.peerProtocol)
+        }
+        link.establish(peer: peer, bootID: bootID, at: now)
         link.provenKey = link.machine.key
         if configuration.keys.entries.contains(where: { $0.fingerprint == link.provenKey && !$0.isRetired }) {
             for other in table.all where other.peer == peer && other.bootID == bootID {
@@ -196,19 +208,31 @@ extension PeerLinks {
         fail(link, .linkBroken(peer: peer, reason: "idle"))
     }
 
+    private func admits(_ peer: PeerID, with key: KeyFingerprint?) -> Bool {
+        guard let key else { return false }
+        return configuration.keys.admits(peer, with: key, at: Self.unixSeconds)
+    }
+
+    /// Whether the link is established, and its peer has proved no key that admits it now.
+    func hasOnlyRemovedKey(_ link: Link) -> Bool {
+        guard let peer = link.peer else { return false }
+        return !admits(peer, with: link.provenKey)
+    }
+
+    /// Closes all links and probes, whose keys and counters a copy of this process may also have.
+    package func closeAllLinks(reason: String) {
+        for link in table.all { close(link, reason) }
+        for number in Array(probes.keys) { finishProbe(number, nil) }
+    }
+
     /// Disconnects the peers that have only a removed key.
     ///
     /// A link that was made with such a key keeps its streams if a new handshake, in either direction, proves that its
     /// peer has an accepted key. The peer is dialed at its entry in `addresses` up to `attempts` times.
     package func closeLinksOfRemovedKeys(addresses: [PeerID: PeerAddress], attempts: Int, interval: Duration) async {
-        var ring = configuration.keys
-        ring.expire(at: Self.unixSeconds)
         let numbers = table.numbers
-        // A handshake that is under way may still use a removed key.
-        func unproven() -> [Link] {
-            let accepted = (ring.entries + configuration.keys.entries.filter { !$0.isRetired }).map(\.fingerprint)
-            return numbers.compactMap { table[$0] }.filter { !($0.provenKey.map(accepted.contains) ?? false) }
-        }
+        // A handshake that is under way is checked when it completes.
+        func unproven() -> [Link] { numbers.compactMap { table[$0] }.filter(hasOnlyRemovedKey) }
         for _ in 0..<attempts {
             let links = unproven()
             guard !links.isEmpty, !isStopped else { return }

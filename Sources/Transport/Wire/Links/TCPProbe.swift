@@ -27,7 +27,7 @@ extension PeerLinks {
         guard !isStopped, listener != nil, probes.count < Self.probesMax else { return .silent }
         let number = nextNumber()
         do {
-            let machine = try LinkMachine(role: .dialer, configuration: handshakeConfiguration(for: address))
+            let machine = try LinkMachine(role: .prober, configuration: handshakeConfiguration(for: address))
             let connection = try TCPConnection(loop: loop)
             let timer = try LoopTimer(loop: loop) { [weak self] in
                 self?.assumeIsolated { $0.finishProbe(number, nil) }
@@ -51,7 +51,7 @@ extension PeerLinks {
     }
 }
 
-/// A connection that runs only until the peer's handshake reply.
+/// A connection that runs only until the peer has proved its identity.
 ///
 /// It is confined to the event loop's thread.
 final class TCPProbe {
@@ -106,6 +106,8 @@ final class TCPProbe {
             for case .established(let peer, let bootID) in try machine.receive(bytes) {
                 return links.finishProbe(number, .answered(peer: peer, bootID: bootID))
             }
+            let reply = machine.takeHandshakeOutput()
+            if !reply.isEmpty { try connection?.write(reply) { _ in } }
         } catch {
             links.finishProbe(number, .accepted)
         }

@@ -1,6 +1,6 @@
 /// The type of a frame.
 ///
-/// A record holds frames of type (1 byte), stream ID (4), length (3) and data.
+/// A link carries frames of type (1 byte), stream ID (4), length (3) and data.
 package enum FrameType: UInt8 {
     /// Opens a stream; data is its priority (1 byte), the service's name, and optionally a zero byte and a traceparent.
     case open = 1
@@ -23,7 +23,7 @@ package enum FrameType: UInt8 {
     case goAway = 9
 }
 
-/// Writes frames into the buffer of a record.
+/// Writes frames into a buffer.
 package struct FrameWriter {
     static let headerBytes = 8
     /// The size of the remaining-bytes field of a `data` frame.
@@ -81,7 +81,7 @@ package struct FrameWriter {
     }
 }
 
-/// Reads the frames of a decrypted record.
+/// Reads decrypted frames.
 struct FrameReader {
     struct Frame {
         let type: FrameType
@@ -93,6 +93,18 @@ struct FrameReader {
     private var position = 0
 
     init(_ bytes: UnsafeRawBufferPointer) { self.bytes = bytes }
+
+    /// Returns the length of the complete frames at the front of `bytes`; a frame may span several TLS records.
+    static func completeBytes(in bytes: UnsafeRawBufferPointer) throws(LinkProtocolError) -> Int {
+        var position = 0
+        while bytes.count - position >= FrameWriter.headerBytes {
+            let length = FrameWriter.headerBytes + Int(number(bytes, at: position + 5, bytes: 3))
+            guard length <= WireLimits.frameBytesMax else { throw .violation("a frame of \(length) bytes") }
+            guard position + length <= bytes.count else { break }
+            position += length
+        }
+        return position
+    }
 
     /// The next frame; nil at the end.
     mutating func next() throws(LinkProtocolError) -> Frame? {

@@ -8,13 +8,11 @@ internal import UVLoop
 final class LinkStream: PeerStream {
     private let links: PeerLinks
     private let handle: UInt64
-    let protocolVersion: UInt8
     let traceparent: String
 
-    init(links: PeerLinks, handle: UInt64, protocolVersion: UInt8, traceparent: String) {
+    init(links: PeerLinks, handle: UInt64, traceparent: String) {
         self.links = links
         self.handle = handle
-        self.protocolVersion = protocolVersion
         self.traceparent = traceparent
     }
 

@@ -67,8 +67,7 @@ extension PeerLinks {
         link.handles[id] = handle
         link.idleSince = nil
         let stream = LinkStream(
-            links: self, handle: handle, protocolVersion: link.protocolVersion,
-            traceparent: link.machine.streams.streams[id]?.traceparent ?? "")
+            links: self, handle: handle, traceparent: link.machine.streams.streams[id]?.traceparent ?? "")
         return (stream, handle)
     }
 

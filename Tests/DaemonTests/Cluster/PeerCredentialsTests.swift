@@ -18,39 +18,12 @@ import Testing
 @testable import Gossip
 @testable import NodeFixtures
 
-/// Without a cluster key any program on the machine can be a member, so no member receives a client's secrets.
-struct KeylessClusterTests {
+struct PeerCredentialsTests {
     @Test(arguments: [false, true])
-    func `members receive clients' secrets and credentials only if the cluster has a key`(
-        hasKey: Bool
-    )
-        async throws
-    {
-        let session = DirectorySession(
-            id: "s", directory: "/", secrets: ["token": "t0p"],
-            registryCredentials: RegistryCredentials(username: "ann", secret: "word"))
-        let service = SessionServer(session: { _ in session }, hasClusterKey: hasKey)
-        for kind in [Peerbuild_Peer_V1_SessionRequest.OneOf_Kind.secret("token"), .credentialsHost("registry.test")] {
-            let (near, far) = MemoryStream.pair()
-            try await near.send(
-                Peerbuild_Peer_V1_SessionRequest.with {
-                    $0.requester.build = "b"
-                    $0.kind = kind
-                })
-            try await service.serve(far)
-            let reply = try await near.receive(Peerbuild_Peer_V1_SessionReply.self)
-            #expect(reply.found == hasKey && reply.error.isEmpty)
-            #expect((reply.secret.isEmpty && reply.password.isEmpty) == !hasKey)
-        }
-    }
-
-    @Test(arguments: [(false, false), (true, false), (true, true)])
-    func `a member that pulls an image for others gets their credentials only with a cluster key, and if trusted`(
-        hasKey: Bool, isUntrusted: Bool
-    )
-        async throws
-    {
-        let root = NSTemporaryDirectory() + "peerbuild-keyless-\(UUID().uuidString)"
+    func `a member that pulls an image for others gets their credentials only if it is trusted`(
+        isUntrusted: Bool
+    ) async throws {
+        let root = NSTemporaryDirectory() + "peerbuild-credentials-\(UUID().uuidString)"
         defer { try? FileManager.default.removeItem(atPath: root) }
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
         let registry = RegistryClient(configuration: RegistryConfiguration(), logger: logger)
@@ -58,7 +31,7 @@ struct KeylessClusterTests {
         let dialer = CredentialsProbingDialer(isUntrusted ? .untrusted : [])
         let fetcher = BlobFetcher(
             content: try ContentStore(root: root), proofs: BlobProofs(path: root + "/proofs"), dialer: dialer,
-            counters: RuntimeCounters(), hasClusterKey: hasKey, logger: logger)
+            counters: RuntimeCounters(), logger: logger)
         let share = ImageShare(
             fetcher: fetcher, registry: registry, resolutions: ResolutionCache(), jobs: TaskRegistry())
         let registryCredentials = RegistryCredentials(username: "ann", secret: "word")
@@ -68,11 +41,11 @@ struct KeylessClusterTests {
             credentials: ClosureCredentials { _ in registryCredentials })
         let blob = Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1)
         await #expect(throws: ClosedRegistry.Closed.self) { try await share.fetchBlob(blob, from: source) }
-        #expect(Set(dialer.received) == [hasKey && !isUntrusted ? "login of ann" : "no login"])
+        #expect(Set(dialer.received) == [isUntrusted ? "no login" : "login of ann"])
         let hash = CredentialsHash(registryCredentials, host: "registry.test")
         _ = await share.resolutionFromPeers(
             of: reference, to: .init(credentialHashes: [hash], scope: .root, hasNodeCredentials: true))
-        #expect(dialer.received.last == (isUntrusted ? "no login" : hasKey ? "1 marks" : "0 marks"))
+        #expect(dialer.received.last == (isUntrusted ? "no login" : "1 marks"))
     }
 }
 

@@ -1,0 +1,30 @@
+internal import ClusterKeys
+internal import Foundation
+internal import Logging
+internal import Rootless
+internal import Sodium
+
+/// The cluster key of the nodes that one account starts without a key file.
+///
+/// Loopback is open to every account and to steps on the host's network, so it is no proof of who connects.
+enum AccountKey {
+    /// Beside the default root directory, so that it does not depend on a node's settings.
+    private static let path: String = (UserDirectories.current?.root ?? "/var/lib/peerbuild") + "-account.key"
+
+    /// Returns the key, which the account's first node creates.
+    ///
+    /// Without a place for it, as in a read-only container, the result is nil, and the node can only run alone.
+    static func load(isJoining: Bool, _ logger: Logger) throws -> ClusterKey? {
+        try? FileManager.default.createDirectory(
+            at: URL(fileURLWithPath: path).deletingLastPathComponent(), withIntermediateDirectories: true,
+            attributes: [.posixPermissions: 0o700])
+        do {
+            return try ClusterKeyRing.loadOrCreate(file: path).primary
+        } catch SodiumError.file(_, _, _, let reason) {
+            let problem: String = "this account's cluster key \(path) cannot be used (\(reason))"
+            if isJoining { throw CommandError("--join: \(problem); give the nodes a --cluster-key-file") }
+            logger.info("\(problem), so no other node can join; a cluster needs --cluster-key-file")
+            return nil
+        }
+    }
+}
