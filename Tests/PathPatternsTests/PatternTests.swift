@@ -33,6 +33,31 @@ import Testing
         #expect(try PatternMatcher(patterns).matches(path) == expected)
     }
 
+    /// The expected values are those of buildx, except that it sends `vendor/a.go` as an empty file.
+    @Test(arguments: [
+        (["**.pem"], "certs/server.pem", true), (["**.pem"], "a.pem/b", true), (["**.pem"], "a.pemx", false),
+        (["**secret"], "a/my-secret", true), (["**/secret"], "a/my-secret", false), (["a**"], "ab/c", true),
+        (["a**z"], "ab/c/z", true), (["a**z"], "abz", false), (["a**/z"], "az", true), (["a/**.pem"], "a/b.pem", false),
+        (["*.[[:digit:]]"], "log.1", true), ([#"key\d"#], "key7", true), (["a[^x]b"], "a/b", true),
+        (["a+(b)$*"], "a+(b)$", true), (["a"], "a/\u{301}b", true), (["."], "a", false), (["*", "!."], "a", true),
+        (["**/*.pem", "!certs"], "certs/a.pem", true), (["*", "**/*.pem", "!certs"], "certs/a.pem", false),
+        (["*", "!**/*.go", "vendor"], "vendor/a.go", true), (["*", "!**.go"], "a/b.go", false),
+    ])
+    func `exclude patterns select the files that stock clients select`(
+        patterns: [String], path: String, expected: Bool
+    ) throws {
+        #expect(try PatternMatcher(excludes: patterns).matches(path) == expected)
+    }
+
+    @Test func `a Windows path that is no valid escape is rejected`() {
+        #expect(throws: PatternError.self) { try PatternMatcher(excludes: [#"certs\key.pem"#]) }
+    }
+
+    @Test(arguments: ["**.go", "a**/c", "a[^x]b/c"])
+    func `a pattern that crosses directories inside a name is followed into them`(pattern: String) throws {
+        #expect(try PatternMatcher([pattern]).mayMatchBelow("a/b"))
+    }
+
     @Test func `an excluded directory is traversed only if an exception can match below it`() throws {
         let matcher = try PatternMatcher(["*", "!src/keep"])
         #expect(matcher.mayNegateBelow("src"))

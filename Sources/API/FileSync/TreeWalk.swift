@@ -155,7 +155,7 @@ struct PathFilter: Sendable {
         // A pattern that is the root itself includes everything.
         let isAll = patterns.isEmpty || patterns.contains(".")
         self.includes = isAll ? nil : try PatternMatcher(patterns)
-        self.excludes = excludes.isEmpty ? nil : try PatternMatcher(excludes)
+        self.excludes = excludes.isEmpty ? nil : try PatternMatcher(excludes: excludes)
     }
 
     func allows(_ path: String) -> Bool {

@@ -18,8 +18,9 @@ package final class GoRegexp: @unchecked Sendable, Hashable {
     package let pattern: String
     private let compiled: OpaquePointer
 
-    package init(_ pattern: String) throws(RegexpError) {
-        self.compiled = try Self.compile(pattern)
+    /// Compiles a pattern; `memoryBytes` can only lower `memoryBytesMax`.
+    package init(_ pattern: String, memoryBytes: Int64 = memoryBytesMax) throws(RegexpError) {
+        self.compiled = try Self.compile(pattern, memoryBytes: min(memoryBytes, Self.memoryBytesMax))
         self.pattern = pattern
     }
 
@@ -28,10 +29,10 @@ package final class GoRegexp: @unchecked Sendable, Hashable {
     package static func == (left: GoRegexp, right: GoRegexp) -> Bool { left.pattern == right.pattern }
     package func hash(into hasher: inout Hasher) { hasher.combine(pattern) }
 
-    private static func compile(_ pattern: String) throws(RegexpError) -> OpaquePointer {
+    private static func compile(_ pattern: String, memoryBytes: Int64) throws(RegexpError) -> OpaquePointer {
         guard pattern.utf8.count <= patternBytesMax else { throw .syntax("expression too large") }
         let translated = try translate(pattern)
-        let compiled = cre2_compile(translated, translated.utf8.count, memoryBytesMax)
+        let compiled = cre2_compile(translated, translated.utf8.count, memoryBytes)
         let reason = cre2_error(compiled).map { String(cString: $0) }
         guard reason == nil, cre2_group_count(compiled) <= groupsMax else {
             cre2_free(compiled)

@@ -10,7 +10,7 @@ package struct CopyFilter: Sendable {
     package init?(includes: [String], excludes: [String]) throws(PatternError) {
         guard !includes.isEmpty || !excludes.isEmpty else { return nil }
         self.includes = includes.isEmpty ? nil : try PatternMatcher(includes)
-        self.excludes = excludes.isEmpty ? nil : try PatternMatcher(excludes)
+        self.excludes = excludes.isEmpty ? nil : try PatternMatcher(excludes: excludes)
     }
 
     /// Returns whether an entry is selected.

@@ -82,11 +82,29 @@ package enum CacheKeyDerivation {
             for index in exec.mounts.indices { exec.mounts[index].clearCacheOpt() }
             bare.exec = exec
         }
+        if case .file(var file) = bare.op {
+            for (index, action) in file.actions.enumerated() {
+                guard case .copy(let copy) = action.action else { continue }
+                // An empty pattern changes the key, and selects the same files.
+                if (copy.includePatterns + copy.excludePatterns).contains(where: wasMisread) {
+                    file.actions[index].copy.excludePatterns.append("")
+                }
+            }
+            bare.file = file
+        }
         var options = BinaryEncodingOptions()
         options.useDeterministicOrdering = true
         // Serialising a decoded message fails only for required fields, which proto3 does not have.
         guard let bytes: [UInt8] = try? bare.serializedBytes(options: options) else { return [] }
         return bytes
+    }
+
+    /// Whether version 0.3.0 selected other files by a path pattern, so that its stored results must not be used.
+    ///
+    /// A copy that excludes `**.pem` would otherwise be a cache hit with `certs/server.pem` in it.
+    private static func wasMisread(_ pattern: String) -> Bool {
+        if pattern.hasPrefix("!") || pattern.contains("\\") || pattern.contains("[:") { return true }
+        return pattern.split(separator: "/").contains { $0 != "**" && $0.contains("**") }
     }
 
     private static func update(_ hasher: inout DigestHasher, with bytes: [UInt8]) {
