@@ -39,7 +39,7 @@ struct ConversionTests {
 
     @Test func `a target depends on its base and on the stages that it copies from`() throws {
         let text = "FROM a AS one\nFROM b AS two\nFROM one AS three\nCOPY --from=busybox /x /x\n"
-        let file = try ParsedDockerfile(Array(text.utf8))
+        let file = try ParsedDockerfile(text)
         let options = try DockerfileOptions([:])
         var linter = Linter(try LintConfiguration(""))
         var globals = GlobalArguments(file, options, build: .host, target: .host)

@@ -3,7 +3,7 @@ internal import Testing
 @testable internal import DockerfileFrontend
 
 struct SyntaxTests {
-    private func read(_ text: String) throws -> [RawInstruction] { try LineReader(Array(text.utf8)).instructions }
+    private func read(_ text: String) throws -> [RawInstruction] { try LineReader(text).instructions }
 
     @Test func `continuation lines are joined and comments between them are dropped`() throws {
         let raw = try read("RUN a \\\n  # note\n\n  b \\\n  c\nCMD x\n")
@@ -20,9 +20,9 @@ struct SyntaxTests {
     }
 
     @Test func `directives end at the first line that is not a directive`() throws {
-        let result = try LineReader(Array("# note\n# escape=`\nRUN a \\\n b".utf8))
+        let result = try LineReader("# note\n# escape=`\nRUN a \\\n b")
         #expect(result.directives.escape == "\\")
-        #expect(throws: DockerfileError.self) { try LineReader(Array("# escape=\\\n# escape=`\nRUN a".utf8)) }
+        #expect(throws: DockerfileError.self) { try LineReader("# escape=\\\n# escape=`\nRUN a") }
     }
 
     @Test func `heredocs are read in full`() throws {
@@ -35,10 +35,10 @@ struct SyntaxTests {
         #expect(throws: DockerfileError.self) { try read("RUN <<A\nx") }
     }
 
-    @Test func `a byte order mark and CR LF line endings are stripped`() throws {
-        #expect(try read("\u{FEFF}FROM a\r\nRUN b \\\r\n c\r\n").map(\.arguments) == ["a", "b  c"])
+    @Test func `CR LF line endings are stripped`() throws {
+        #expect(try read("FROM a\r\nRUN b \\\r\n c\r\n").map(\.arguments) == ["a", "b  c"])
         let windows =
-            "\u{FEFF}# escape=`\r\nFROM a\r\nRUN b `\r\n  # note\r\n\r\n c:\\d\r\nCOPY <<E /\r\nx\r\nE\r\nCMD e\r\n"
+            "# escape=`\r\nFROM a\r\nRUN b `\r\n  # note\r\n\r\n c:\\d\r\nCOPY <<E /\r\nx\r\nE\r\nCMD e\r\n"
         let raw = try read(windows)
         #expect(raw.map(\.arguments) == ["a", "b  c:\\d", "<<E /", "e"])
         #expect(raw[2].heredocs.map(\.text) == ["x\r\n"])
@@ -63,7 +63,7 @@ struct SyntaxTests {
 
     @Test func `ignore files are parsed into normalized patterns`() throws {
         let text = "# note\n\n/a/ \n!b/../c\n  **/x  \n./d//e\n"
-        #expect(try IgnoreFile.patterns(Array(text.utf8)) == ["a", "!c", "**/x", "d/e"])
+        #expect(try IgnoreFile.patterns(Array(text.utf8), named: "f") == ["a", "!c", "**/x", "d/e"])
     }
 
     @Test(arguments: [
@@ -84,8 +84,8 @@ struct SyntaxTests {
     }
 
     @Test func `a file over the size limit is rejected`() {
-        let bytes = [UInt8](repeating: UInt8(ascii: "x"), count: DockerfileLimits.dockerfileBytesMax + 1)
-        #expect(throws: DockerfileError.self) { try LineReader(bytes) }
+        let text: String = String(repeating: "x", count: DockerfileLimits.dockerfileBytesMax + 1)
+        #expect(throws: DockerfileError.self) { try LineReader(text) }
     }
 
     @Test(arguments: UInt64(0)..<64)
@@ -101,6 +101,6 @@ struct SyntaxTests {
             state = state &* 6_364_136_223_846_793_005 &+ 1_442_695_040_888_963_407
             text += pieces[Int(state >> 33) % pieces.count]
         }
-        _ = try? ParsedDockerfile(Array(text.utf8))
+        _ = try? ParsedDockerfile(text)
     }
 }

@@ -22,6 +22,8 @@ package struct DirectoryReceiver: Sendable {
     private static let progressBytes: Int64 = 256 << 10
 
     private let makeTarget: @Sendable () throws -> any ReceiverTarget
+    /// Whether a file that the sender cannot open is an error; the protocol sends it as empty.
+    private let requiresContent: Bool
 
     /// Creates a receiver that makes the existing directory `root` match the tree; `merging` keeps unlisted entries.
     ///
@@ -30,12 +32,22 @@ package struct DirectoryReceiver: Sendable {
     /// complete old and new files.
     package init(root: String, merging: Bool = false, ownership: Ownership = .asSent) {
         makeTarget = { ReceivedTree(root: try .openRoot(root), isMerging: merging, ownership: ownership) }
+        requiresContent = false
+    }
+
+    /// Creates a receiver for the build context of a request.
+    package init(into sink: any DirectorySink, for request: DirectoryRequest) {
+        // A frontend asks for ignore files in this way, and would take an empty one for a file without rules.
+        let hasIgnoreFile: Bool = request.followPaths.contains { $0.hasSuffix(".dockerignore") }
+        self.init(
+            into: sink, wanted: request.contentPatterns, requiresContent: hasIgnoreFile && request.comparison == .none)
     }
 
     /// Creates a receiver for a build context.
     ///
     /// If `wanted` has patterns, `sink` gets only the matching entries, and the full list as `.fsutil-metadata`.
-    package init(into sink: any DirectorySink, wanted: [String]? = nil) {
+    package init(into sink: any DirectorySink, wanted: [String]? = nil, requiresContent: Bool = false) {
+        self.requiresContent = requiresContent
         makeTarget = { ReceivedList(sink: sink, filter: try wanted.map { try MetadataOnlyFilter(wanting: $0) }) }
     }
 
@@ -55,6 +67,7 @@ package struct DirectoryReceiver: Sendable {
         var (window, arriving) = (RequestWindow(), Set<UInt32>())
         var (isListed, isFinished) = (false, false)
         var (listed, bytes, reported) = (UInt32(0), Int64(0), Int64(0))
+        var withoutContent: [UInt32: String] = [:]
         while let packet = try await Self.next(&iterator, endsQuietly: isFinished) {
             switch packet.type {
             case .packetStat where isListed: throw FileSyncError.protocolViolation("the list continues after its end")
@@ -63,6 +76,7 @@ package struct DirectoryReceiver: Sendable {
                     throw FileSyncError.protocolViolation("more than \(Self.entriesMax) entries")
                 }
                 if try target.add(packet.stat, listed, digest: Digest(bytes: packet.data)) { window.enqueue(listed) }
+                if requiresContent, packet.stat.size > 0 { withoutContent[listed] = packet.stat.path }
                 listed += 1
             case .packetStat:
                 isListed = true
@@ -73,6 +87,9 @@ package struct DirectoryReceiver: Sendable {
                 }
                 guard !arriving.insert(packet.id).inserted || arriving.count <= Self.filesAtOnceMax else {
                     throw FileSyncError.protocolViolation("content of more than \(Self.filesAtOnceMax) files at once")
+                }
+                if let path = withoutContent.removeValue(forKey: packet.id), packet.data.isEmpty {
+                    throw FileSyncError.unreadable(path)
                 }
                 try packet.data.withUnsafeBytes { try target.receive($0, for: packet.id) }
                 if packet.data.isEmpty {

@@ -2,6 +2,7 @@ internal import Files
 internal import Foundation
 internal import Glibc
 internal import OCI
+internal import PathPatterns
 internal import Protos
 
 /// An error in sending or receiving a tree.
@@ -16,15 +17,20 @@ package enum FileSyncError: Error, Hashable, CustomStringConvertible {
     case endedEarly
     /// A file name that is not UTF-8, which the protocol's text fields cannot carry.
     case nameNotUTF8(String)
+    /// A file that is listed with content has arrived without any.
+    case unreadable(String)
+    /// An include or exclude pattern is invalid, for this reason.
+    case invalidPattern(String)
 
     package var description: String {
         switch self {
         case .system(let call, let path, let code):
             "\(call) \(path): \(SystemError(call, code: code).rootlessLimitation ?? String(cString: strerror(code)))"
         case .protocolViolation(let what): "file sync protocol violation: \(what)"
-        case .remote(let text): text
+        case .remote(let text), .invalidPattern(let text): text
         case .endedEarly: "the peer ended the file transfer early"
         case .nameNotUTF8(let path): "file name \(path) is not UTF-8; rename it or exclude it in .dockerignore"
+        case .unreadable(let path): "the client cannot read \(path); give its user permission to read the file"
         }
     }
 
@@ -37,13 +43,16 @@ package enum FileSyncError: Error, Hashable, CustomStringConvertible {
             return try await body()
         } catch let error as SystemError {
             failure = .system(call: error.call, path: error.path, code: error.code)
+        } catch let error as PatternError {
+            failure = .invalidPattern(error.description)
         } catch let error as FileSyncError {
             failure = error
         }
         switch failure {
         // The peer already knows of the error or has disconnected.
         case .remote, .endedEarly: break
-        case .system, .protocolViolation, .nameNotUTF8: try? await send(.failure(failure.description))
+        case .system, .protocolViolation, .nameNotUTF8, .unreadable, .invalidPattern:
+            try? await send(.failure(failure.description))
         }
         throw failure
     }

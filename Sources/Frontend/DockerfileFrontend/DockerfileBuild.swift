@@ -64,13 +64,18 @@ package struct DockerfileBuild {
             return request == .describe ? try Subrequest.description() : try await answer(request)
         } catch var error as DockerfileError {
             error.source = loaded.dockerfile
-            throw selected?.fallback(after: error) ?? error
+            error = selected?.fallback(after: error) ?? error
+            // A frontend image would build as if the rules that it cannot read were not there.
+            if case .frontendImage = error.code, let ignore = loaded.ignoreFileError, ignore.code == .unreadableFile {
+                throw ignore
+            }
+            throw error
         }
     }
 
     private func answer(_ request: Subrequest?) async throws -> FrontendOutput {
         guard request != .targets else {
-            return try Subrequest.targets(try ParsedDockerfile(loaded.dockerfile.bytes), loaded.dockerfile)
+            return try Subrequest.targets(try ParsedDockerfile(loaded.dockerfile.text()), loaded.dockerfile)
         }
         // A check covers all stages unless a target is set.
         let isCheck = request == .lint
@@ -115,7 +120,7 @@ package struct DockerfileBuild {
         // `cmdline` means that this frontend was selected explicitly.
         guard options.attributes["cmdline"] == nil else { return }
         let given = options.buildArguments["BUILDKIT_SYNTAX"]
-        let written = given == nil ? SyntaxDirective(in: loaded.dockerfile.bytes) : nil
+        let written = given == nil ? SyntaxDirective(in: try loaded.dockerfile.text()) : nil
         guard let line = given ?? written?.value else { return }
         let lines = written.map { [LineRange($0.line, $0.line)] } ?? []
         guard let image = line.split(separator: " ").first else {
@@ -130,7 +135,7 @@ package struct DockerfileBuild {
 
     private func linter(coversAllStages: Bool) throws(DockerfileError) -> Linter {
         let given = options.buildArguments["BUILDKIT_DOCKERFILE_CHECK"]
-        let written = try LineReader.directives(loaded.dockerfile.bytes)
+        let written = try LineReader.directives(loaded.dockerfile.text())
         do throws(DockerfileError) {
             return Linter(try LintConfiguration(given ?? written.check ?? ""), coversAllStages: coversAllStages)
         } catch {
@@ -145,7 +150,7 @@ package struct DockerfileBuild {
     private func convert(
         _ wanted: [Platform], _ linter: inout Linter
     ) async throws -> (output: FrontendOutput, last: PlatformConversion) {
-        let read = try LineReader(loaded.dockerfile.bytes)
+        let read = try LineReader(loaded.dockerfile.text())
         let file = try ParsedDockerfile(read, &linter)
         let platforms = wanted.isEmpty ? [loader.environment.buildPlatforms.first ?? .host] : wanted
         var output = FrontendOutput(results: [], isMultiPlatform: options.isMultiPlatform, metadata: [:], warnings: [])

@@ -17,7 +17,7 @@ extension TunneledSession {
         _ request: DirectoryRequest, into sink: any DirectorySink, progress: @escaping @Sendable (Int64) -> Void
     ) async throws {
         guard serves("/moby.filesync.v1.FileSync/DiffCopy") else { throw SessionError("no local sources enabled") }
-        let receiver = DirectoryReceiver(into: sink, wanted: request.contentPatterns)
+        let receiver = DirectoryReceiver(into: sink, for: request)
         let timedOut = SessionError.timedOut("the directory \(request.name)", after: Self.filesTimeout)
         try await translatingErrors {
             try await withIdleTimeout(Self.filesTimeout, orThrow: timedOut) { [transport] recordActivity in

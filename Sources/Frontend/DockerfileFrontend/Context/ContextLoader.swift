@@ -19,12 +19,15 @@ struct ContextLoader {
     let environment: any FrontendEnvironment
     let inputs: [String: Pb_Definition]
 
+    /// The ignore file that replaces `.dockerignore`; it keeps this name if `dockerfile` stands in for `Dockerfile`.
+    private var ownIgnoreFilename: String { options.filename + ".dockerignore" }
+
     func load() async throws -> Loaded {
         let context = try await mainContext()
         let (dockerfile, vertex, ownIgnore) = try await readDockerfile(context)
         var loaded = Loaded(dockerfile: dockerfile, vertex: vertex, context: context, excludes: [])
         if let ownIgnore {
-            loaded.excludes = try IgnoreFile.patterns(ownIgnore)
+            loaded.excludes = try IgnoreFile.patterns(ownIgnore, named: ownIgnoreFilename)
         } else if case .local(let name) = context {
             do {
                 loaded.excludes = try await readIgnoreFile(
@@ -46,7 +49,7 @@ struct ContextLoader {
         guard let bytes = try await environment.readFile(".dockerignore", in: builder.definition(of: edge)) else {
             return []
         }
-        return try IgnoreFile.patterns(bytes)
+        return try IgnoreFile.patterns(bytes, named: name == "context" ? ".dockerignore" : name + "/.dockerignore")
     }
 
     func sessionID(for local: String) -> String {
@@ -145,7 +148,7 @@ struct ContextLoader {
             edge = try origin.add(
                 to: &builder, name: label, hint: "dockerfile", excludes: [], sessionID: environment.sessionID)
         } else {
-            var follow = [options.filename, options.filename + ".dockerignore"]
+            var follow = [options.filename, ownIgnoreFilename]
             if options.filename == "Dockerfile" { follow.append("dockerfile") }
             edge = builder.addLocal(
                 options.dockerfileName, name: label, hint: options.dockerfileName,
@@ -158,7 +161,7 @@ struct ContextLoader {
         let vertex = try builder.digest(of: edge)
         for name in names {
             guard let bytes = try await environment.readFile(name, in: definition) else { continue }
-            let ignore = try await environment.readFile(name + ".dockerignore", in: definition)
+            let ignore = try await environment.readFile(ownIgnoreFilename, in: definition)
             let displayText = name == ContextSource.fileName ? "Dockerfile" : name
             return (DockerfileSource(filename: displayText, bytes: bytes, definition: definition), vertex, ignore)
         }

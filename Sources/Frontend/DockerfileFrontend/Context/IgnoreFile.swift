@@ -1,5 +1,4 @@
 internal import GoFormats
-internal import OCI
 
 /// Parses `.dockerignore` into exclude patterns.
 enum IgnoreFile {
@@ -7,23 +6,30 @@ enum IgnoreFile {
     ///
     /// `#` in the first column starts a comment, and `!` negates.
     ///
-    /// Throws if the file is too large.
-    static func patterns(_ bytes: [UInt8]) throws(DockerfileError) -> [String] {
+    /// Throws if the file is too large, or a pattern is not UTF-8.
+    static func patterns(_ bytes: [UInt8], named name: String) throws(DockerfileError) -> [String] {
         guard bytes.count <= DockerfileLimits.ignoreFileBytesMax else {
             throw DockerfileError(
                 .limitExceeded,
-                "the ignore file has \(bytes.count) bytes, at most \(DockerfileLimits.ignoreFileBytesMax) are allowed")
+                "\(name) has \(bytes.count) bytes, at most \(DockerfileLimits.ignoreFileBytesMax) are allowed")
         }
-        let hasBOM = bytes.starts(with: [0xEF, 0xBB, 0xBF])
-        let text = String(decoding: hasBOM ? bytes[3...] : bytes[...], as: UTF8.self)
+        let text: String
+        do { text = try TextFile.text(of: bytes, named: name) } catch { throw DockerfileError(error) }
+        let lines: [Substring] = text.split(omittingEmptySubsequences: false) { ["\n", "\r\n", "\r"].contains($0) }
         var result: [String] = []
-        for line in text.lines where !line.hasPrefix("#") {
+        for (index, line) in lines.enumerated() where !line.hasPrefix("#") {
             var pattern = line.trimmed
             guard !pattern.isEmpty else { continue }
+            // A name in Latin-1 would not match the file that it means.
+            guard !pattern.unicodeScalars.contains("\u{FFFD}") else {
+                throw DockerfileError(
+                    .unreadableFile, "\(name):\(index + 1): the pattern is not valid UTF-8; save the file as UTF-8")
+            }
             let isNegated = pattern.hasPrefix("!")
             if isNegated { pattern = pattern.dropFirst().trimmed }
             guard !pattern.isEmpty else {
-                throw DockerfileError(.invalidAttribute, "the ignore file has an illegal exclusion pattern: \"!\"")
+                throw DockerfileError(
+                    .invalidAttribute, "\(name):\(index + 1): illegal exclusion pattern: \"!\"; name a path after it")
             }
             var cleaned = GoPath.clean(String(pattern))
             if cleaned.count > 1, cleaned.hasPrefix("/") { cleaned.removeFirst() }

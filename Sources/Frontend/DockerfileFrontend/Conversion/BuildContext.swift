@@ -26,7 +26,9 @@ struct BuildContext {
     ///
     /// Returns false if there are `!` patterns, because an excluded directory may then still contain files.
     func ignores(_ path: String) -> Bool {
-        guard isLocal, let patterns = try? PatternMatcher(excludes), !patterns.hasNegations else { return false }
+        guard isLocal, let patterns = try? PatternMatcher(excludes: excludes), !patterns.hasNegations else {
+            return false
+        }
         guard path != ".", path != "/" else { return excludes.contains(where: ["*", "**", "**/*"].contains) }
         return !path.hasPrefix("/") && patterns.matches(path)
     }

@@ -111,7 +111,7 @@ struct PlatformConversion {
         return FrontendOutput.PlatformResult(
             id: id, platform: platform, definition: try draft.builder.definition(of: plan.root),
             config: try image.encoded(), baseConfig: plan.baseConfig, epoch: epoch,
-            scanTargets: try ScanTargets(of: stages, globals, context: context.edge, in: draft.builder))
+            scanTargets: try ScanTargets(of: stages, globals, context: context, in: draft.builder))
     }
 }
 

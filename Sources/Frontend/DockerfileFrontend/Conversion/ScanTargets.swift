@@ -20,13 +20,14 @@ package struct ScanTargets: Sendable {
 
     /// Selects the context if the target enables that, and each required stage that enables its own scan.
     init(
-        of stages: StageGraph, _ globals: GlobalArguments, context: DefinitionBuilder.Edge?,
+        of stages: StageGraph, _ globals: GlobalArguments, context: BuildContext,
         in builder: DefinitionBuilder
     ) throws {
         let target = stages.plans[stages.target]
         ignoresCache = target.ignoresCache
         if Self.isSet(Self.contextArgument, for: target, globals) {
-            extras["context"] = try builder.definition(of: context)
+            if let failure = context.failure { throw failure }
+            extras["context"] = try builder.definition(of: context.edge)
         }
         for index in try stages.reachable().sorted() where index != stages.target {
             let stage = stages.plans[index]

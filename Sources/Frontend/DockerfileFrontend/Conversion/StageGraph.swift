@@ -149,7 +149,7 @@ struct StageGraph {
 
     private func triggered(_ text: String, _ plan: StagePlan) throws(DockerfileError) -> Instruction {
         do throws(DockerfileError) {
-            let read = try LineReader(Array(text.utf8))
+            let read = try LineReader(text)
             guard read.instructions.count == 1, let raw = read.instructions.first else {
                 throw DockerfileError(.syntax, "onbuild trigger should be a single expression")
             }

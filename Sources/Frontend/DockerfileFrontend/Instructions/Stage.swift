@@ -21,10 +21,10 @@ struct ParsedDockerfile: Sendable {
     var stages: [Stage] = []
 
     /// Parses a file without linting it.
-    init(_ bytes: [UInt8]) throws(DockerfileError) {
+    init(_ text: String) throws(DockerfileError) {
         var linter = Linter(try LintConfiguration(""))
         linter.isSilent = true
-        try self.init(try LineReader(bytes), &linter)
+        try self.init(try LineReader(text), &linter)
     }
 
     /// Parses the raw instructions.

@@ -1,3 +1,4 @@
+internal import GoFormats
 package import LLB
 
 /// An error in a Dockerfile or its build options, with the lines that caused it.
@@ -15,6 +16,8 @@ package struct DockerfileError: Error, Hashable, CustomStringConvertible {
         case stageNotFound
         case invalidAttribute
         case fileNotFound
+        /// A file exists, but cannot be read, or is not text.
+        case unreadableFile
         case limitExceeded
         case imageNotResolved
         /// A lint rule was violated and `error=true` is set.
@@ -42,6 +45,8 @@ package struct DockerfileError: Error, Hashable, CustomStringConvertible {
         self.message = message
         self.lines = lines
     }
+
+    init(_ error: TextFileError) { self.init(.unreadableFile, error.description) }
 
     package var description: String { message }
 

@@ -1,4 +1,5 @@
 internal import FoundationEssentials
+internal import GoFormats
 package import LLB
 
 /// The name and content of a Dockerfile.
@@ -16,5 +17,12 @@ package struct DockerfileSource: Hashable, Sendable {
         info.definition = definition
         info.language = "Dockerfile"
         return info
+    }
+
+    /// Returns the file's text; a lone CR ends a line only in a file without LF, because a heredoc may need it.
+    func text() throws(DockerfileError) -> String {
+        let text: String
+        do { text = try TextFile.text(of: bytes, named: filename) } catch { throw DockerfileError(error) }
+        return bytes.contains(UInt8(ascii: "\n")) ? text : text.replacing("\r", with: "\n")
     }
 }

@@ -10,25 +10,24 @@ struct LineReader {
     /// Reads a whole file.
     ///
     /// Throws if it is too large or has no instructions.
-    init(_ bytes: [UInt8]) throws(DockerfileError) {
-        lines = try Self.lines(of: bytes)
+    init(_ text: String) throws(DockerfileError) {
+        lines = try Self.lines(of: text)
         directives = try ParserDirectives(lines)
         try readAll()
     }
 
     /// Reads only the parser directives.
-    static func directives(_ bytes: [UInt8]) throws(DockerfileError) -> ParserDirectives {
-        try ParserDirectives(try lines(of: bytes))
+    static func directives(_ text: String) throws(DockerfileError) -> ParserDirectives {
+        try ParserDirectives(try lines(of: text))
     }
 
-    private static func lines(of bytes: [UInt8]) throws(DockerfileError) -> [Substring] {
-        guard bytes.count <= DockerfileLimits.dockerfileBytesMax else {
+    private static func lines(of text: String) throws(DockerfileError) -> [Substring] {
+        let count: Int = text.utf8.count
+        guard count <= DockerfileLimits.dockerfileBytesMax else {
             throw DockerfileError(
                 .limitExceeded,
-                "the Dockerfile has \(bytes.count) bytes, at most \(DockerfileLimits.dockerfileBytesMax) are allowed")
+                "the Dockerfile has \(count) bytes, at most \(DockerfileLimits.dockerfileBytesMax) are allowed")
         }
-        let hasBOM = bytes.starts(with: [0xEF, 0xBB, 0xBF])
-        let text = String(decoding: hasBOM ? bytes[3...] : bytes[...], as: UTF8.self)
         var lines: [Substring] = []
         var start = text.startIndex
         let view = text.utf8

@@ -13,8 +13,7 @@ struct SyntaxDirective {
     private struct Document: Decodable { var syntax: String }
 
     /// Finds `# syntax=`, `// syntax=`, or the key `syntax` of a JSON object, as BuildKit's `DetectSyntax` does.
-    init?(in bytes: [UInt8]) {
-        let text = String(decoding: bytes.dropFirst(bytes.starts(with: [0xEF, 0xBB, 0xBF]) ? 3 : 0), as: UTF8.self)
+    init?(in text: String) {
         let lines = text.lines.dropFirst(text.hasPrefix("#!") ? 1 : 0)
         for comment in ["#", "//"] {
             for index in lines.indices {

@@ -125,7 +125,16 @@ private final class Environment: FrontendEnvironment {
             do {
                 return try await build.readFile(reference, path: path, range: bytesMax.map { 0..<Int64($0) })
             } catch let error as BuildError where error.isPathNotFound {
-                return nil
+                let link: FileStat
+                do { link = try await build.stat(reference, path: path) } catch let error as BuildError
+                    where error.isPathNotFound
+                {
+                    return nil
+                }
+                throw DockerfileError(
+                    .unreadableFile,
+                    "cannot read \(path): it is a symbolic link to \(link.linkName), which is missing or outside the "
+                        + "directory that the client sends; replace the link with a copy of the file")
             }
         }
     }

@@ -1,0 +1,48 @@
+/// Reads the files that people write, such as Dockerfiles and ignore files.
+package enum TextFile {
+    private static let byteOrderMark: [UInt8] = [0xEF, 0xBB, 0xBF]
+    private static let utf16ByteOrderMarks: [[UInt8]] = [[0xFF, 0xFE], [0xFE, 0xFF]]
+
+    /// Returns the text of a UTF-8 file, without a leading byte order mark; `name` is for the error.
+    ///
+    /// Line ends stay as they are. Invalid bytes become U+FFFD, so that a comment in Latin-1 does no harm.
+    package static func text(of bytes: [UInt8], named name: String) throws(TextFileError) -> String {
+        let content: ArraySlice<UInt8> = bytes.dropFirst(bytes.starts(with: byteOrderMark) ? byteOrderMark.count : 0)
+        func error(_ cause: TextFileError.Cause, at index: Int) -> TextFileError {
+            TextFileError(file: name, line: 1 + bytes[..<index].count { $0 == UInt8(ascii: "\n") }, cause: cause)
+        }
+        if utf16ByteOrderMarks.contains(where: { bytes.starts(with: $0) }) { throw error(.utf16, at: 0) }
+        if let index = content.firstIndex(of: 0) { throw error(.nul, at: index) }
+        if let mark = content.firstRange(of: byteOrderMark) { throw error(.byteOrderMark, at: mark.lowerBound) }
+        return String(decoding: content, as: UTF8.self)
+    }
+}
+
+/// A file that is not UTF-8 text.
+package struct TextFileError: Error, Hashable, CustomStringConvertible {
+    package enum Cause: Hashable, Sendable {
+        case utf16
+        case nul
+        /// A byte order mark after the start of the file.
+        case byteOrderMark
+    }
+
+    package let file: String
+    /// Counted from 1.
+    package let line: Int
+    package let cause: Cause
+
+    package var description: String {
+        let text: String =
+            switch cause {
+            case .utf16: "the file is UTF-16, as Windows PowerShell writes it with `>`; save it as UTF-8"
+            case .nul:
+                "the line has a NUL byte, as in the UTF-16 that Windows PowerShell appends with `>>`; write the line "
+                    + "again, and save the file as UTF-8"
+            case .byteOrderMark:
+                "the line has a byte order mark (U+FEFF), as where two files were joined; delete that invisible "
+                    + "character, and save the file as UTF-8"
+            }
+        return "\(file):\(line): \(text)"
+    }
+}
