@@ -21,6 +21,11 @@ internal import Testing
         #expect(decoded[Lineage.marker("step", "b")]?.mountWrites == [writes[1]])
     }
 
+    @Test func `a write takes one entry`() {
+        let written: Lineage = Self.lineage("a", writes: [MountWrite(mount: 1, writer: 2, number: 3)])
+        #expect(written.encoded.count == 2 * Lineage.entryBytes)
+    }
+
     @Test func `a run that a remote cache mentions does not displace the one with writes`() {
         let written = Self.lineage("a", writes: [MountWrite(mount: 1, writer: 2, number: 3)])
         let mentioned = Self.lineage("a", writes: [])

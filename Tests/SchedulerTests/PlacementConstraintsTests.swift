@@ -110,15 +110,6 @@ import Testing
         }
     }
 
-    @Test func `a step with a cache mount keeps its platform during an upgrade, and the remedy is the upgrade`() throws
-    {
-        var wanted = PlacementConstraints(platform: Self.arm64)
-        wanted.needsMountBranches = true
-        let nodes = [node(1, Self.amd64, .mountBranches), node(2, Self.arm64)]
-        #expect(eligible(wanted, nodes).isEmpty)
-        #expect(try #require(wanted.explanation(among: nodes)).contains("n2: has version 0.2.0); upgrade"))
-    }
-
     @Test func `the explanation stays short in a large cluster`() throws {
         var wanted = PlacementConstraints()
         wanted.labels = [try #require(LabelConstraint(flag: "rack=0"))]

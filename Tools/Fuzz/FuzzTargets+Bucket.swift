@@ -10,7 +10,7 @@ extension FuzzTargets {
     static func bucket() throws -> [FuzzTarget] {
         func zeros(_ count: Int) -> [UInt8] { Array(repeating: 0, count: count) }
         var item = BucketItem(.init(.mount, Digest.of([1])), access: .init(.root, .secret), value: [1, 2], at: 3)
-        (item.contents, item.writers) = ([.init(.layer, Digest.of([2]))], [PeerID(rawValue: 4): 5])
+        item.contents = [.init(.layer, Digest.of([2]))]
         var file = try IndexFile(decoding: zeros(11)) { $1 }
         // The directory of a table with two blocks, and its Bloom filter.
         let table = [(BucketItem.Access.Level.shared, [1] + zeros(32) + [7, 9]), (.secret, [5, 255])].map {

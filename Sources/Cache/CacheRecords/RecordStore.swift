@@ -81,7 +81,7 @@ package final class RecordStore: Sendable {
         ) WITHOUT ROWID
         """
 
-    /// `CacheRecord.sourceMark`, in a table of its own, so that version 0.2.0 can still use the database.
+    /// `CacheRecord.sourceMark`, in a table of its own, which an older database gains when it is opened.
     private static let sourceMarksTable = """
         CREATE TABLE IF NOT EXISTS record_source_marks (
             key BLOB PRIMARY KEY REFERENCES records (key) ON DELETE CASCADE, mark BLOB NOT NULL

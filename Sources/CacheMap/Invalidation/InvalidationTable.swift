@@ -292,7 +292,7 @@ package struct InvalidationTable: ReplicatedTable {
     private func steps(isClusterLocal: Bool) -> [Invalidation] {
         entries.values.filter {
             $0.isClusterLocal == isClusterLocal && horizonsByScope[$0.scope]?[$0.key] == nil && !$0.isExpiry
-                && $0.key != Lineage.mountWritesKey && !isSuperseded($0)
+                && !isSuperseded($0)
         }
     }
 
@@ -318,7 +318,6 @@ package struct InvalidationTable: ReplicatedTable {
     }
 
     private func isSuperseded(_ entry: Invalidation) -> Bool {
-        guard entry.key != Lineage.mountWritesKey else { return false }
         let expiring = entry.isClusterLocal ? entry.scope.readable.dropFirst(entry.isExpiry ? 1 : 0) : []
         return expiring.contains { expiries[$0] ?? 0 >= entry.generation }
             || horizons(in: entry.scope).contains { $0.generation >= entry.generation && $0.key != entry.key }

@@ -3,8 +3,8 @@ internal import OCI
 
 /// The stored and wire form: entries of 48 bytes, each with a key, a generation and an id, in the order of their keys.
 ///
-/// Version 0.2.0 stores and merges all entries as runs. So every other fact is an entry with the id
-/// `Run.deterministic`, whose key consists of four 64-bit words and starts with a tag:
+/// Every fact besides the runs is an entry with the id `Run.deterministic`, whose key consists of four 64-bit words and
+/// starts with a tag:
 ///
 /// | Fact | Words 2 to 4 | Generation |
 /// | --- | --- | --- |
@@ -25,12 +25,8 @@ extension Lineage {
     /// The tag of nodes that did not track private sources, whose mounts may have contained any.
     private static let unmarkedMountTag = marker("cache mount").word(0)
 
-    /// Every result with writes to a cache mount has this key, whose invalidation hides them from version 0.2.0.
-    ///
-    /// That version would run the next step without those writes. This one does not read the key as a run.
-    package static let mountWritesKey = CacheKey(words: [formerMountTag, 0, 0, .max])
-    /// With the key above, version 0.2.0 reads this one as a write that no snapshot in the bucket has.
-    private static let absentWriteKey = CacheKey(words: [formerMountTag, 0, 0, 1])
+    /// Version 0.3.0 has stored these keys with every write to a cache mount; they say nothing, and are skipped.
+    private static let skippedKeys: [CacheKey] = [1, .max].map { CacheKey(words: [formerMountTag, 0, 0, $0]) }
 
     /// Returns the name under which version 0.2.0 has put the snapshots of a cache mount into the bucket.
     package static func formerName(ofCacheMount id: String, in scope: CacheScope) -> CacheKey {
@@ -47,8 +43,6 @@ extension Lineage {
             for write in run.mountWrites {
                 let key = CacheKey(words: [Self.writeTag, run.key.word(0), write.mount, write.writer])
                 facts[key] = Int64(bitPattern: write.number)
-                facts[Self.mountWritesKey] = 0
-                facts[Self.absentWriteKey] = 0
             }
         }
         let entries = runs + facts.map { Run(key: $0, generation: $1, id: Run.deterministic) }
@@ -92,7 +86,7 @@ extension Lineage {
                 writes[key.word(1), default: []].append(
                     MountWrite(mount: key.word(2), writer: key.word(3), number: UInt64(bitPattern: generation)))
             case Self.formerMountTag:
-                if key != Self.mountWritesKey, key != Self.absentWriteKey { formerMountEntries[key] = generation }
+                if !Self.skippedKeys.contains(key) { formerMountEntries[key] = generation }
             default: runs.append(entry)
             }
         }

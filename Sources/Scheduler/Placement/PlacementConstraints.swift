@@ -25,8 +25,6 @@ package struct PlacementConstraints: Hashable, Sendable {
     package var needsEgressControl = false
     /// Whether the node has to give steps a network and processes of their own.
     package var needsIsolation = false
-    /// Whether the step has cache mounts, which nodes of version 0.2.0 do not share with later ones.
-    package var needsMountBranches = false
     /// The memory that the node has to allow the step; `resolved` lowers it to that of the largest nodes.
     package var memoryBytes: Int64 = 0
     /// Whether the step has only the memory for untrusted steps.
@@ -82,12 +80,9 @@ package struct PlacementConstraints: Hashable, Sendable {
         var resolved = self
         resolved.memoryBytes = 0
         guard platform != nil || needsNetwork else { return resolved }
-        // Draining and excluded nodes count: a step must not lose its network because a node is cordoned. Nor its
-        // platform, because a node has not been upgraded yet.
+        // Draining and excluded nodes count: a step must not lose its network because a node is cordoned.
         func isOffered(_ constraints: PlacementConstraints) -> Bool {
-            nodes.contains {
-                $0.condition != .notReady && constraints.unmet(by: $0).allSatisfy { $0 == .mountBranches }
-            }
+            nodes.contains { $0.condition != .notReady && constraints.unmet(by: $0).isEmpty }
         }
         resolved.needsNetwork = false
         if !isOffered(resolved), platform?.amd64Level != 1 { resolved.platform?.variant = nil }
@@ -150,9 +145,8 @@ package struct PlacementConstraints: Hashable, Sendable {
         guard !required.isEmpty else { return nil }
         let lines = reasons.prefix(Self.listedMax).map { Self.list($0.names) + ": " + $0.text }
         let rest = reasons.count > Self.listedMax ? ["`peerbuild status` lists the other nodes"] : []
-        let remedy = nodes.contains { unmet(by: $0) == [.mountBranches] } ? Requirement.mountBranches : required[0]
         return "the step requires \(required.map(\.name).joined(separator: " and ")), which no available node offers "
-            + "(\((lines + rest).joined(separator: "; "))); \(remedy.remedy)"
+            + "(\((lines + rest).joined(separator: "; "))); \(required[0].remedy)"
     }
 
     /// The maximum number of reasons, and of node names per reason, in an error message.
@@ -183,7 +177,6 @@ package struct PlacementConstraints: Hashable, Sendable {
         if needsNetwork, node.capabilities.contains(.noStepNetwork) { unmet.append(.network) }
         if needsEgressControl, !node.capabilities.contains(.egressControl) { unmet.append(.egressControl) }
         if needsIsolation, node.capabilities.contains(.noStepIsolation) { unmet.append(.isolation) }
-        if needsMountBranches, !node.capabilities.contains(.mountBranches) { unmet.append(.mountBranches) }
         if node.slots == 0, !allowsZeroSlots { unmet.append(.slot) }
         return unmet
     }
@@ -199,7 +192,6 @@ private enum Requirement: Hashable {
     case network
     case egressControl
     case isolation
-    case mountBranches
     case slot
 
     var name: String {
@@ -212,7 +204,6 @@ private enum Requirement: Hashable {
         case .network: "a network"
         case .egressControl: "egress control"
         case .isolation: "isolation from the node"
-        case .mountBranches: "the cache mounts of this version"
         case .slot: "a slot"
         }
     }
@@ -232,7 +223,6 @@ private enum Requirement: Hashable {
         case .network: "gives steps no network"
         case .egressControl: "has no recording proxy and no egress lists"
         case .isolation: "shares its network or processes with steps"
-        case .mountBranches: "has version 0.2.0"
         case .slot: "only coordinates (--slots 0)"
         }
     }
@@ -247,7 +237,6 @@ private enum Requirement: Hashable {
         case .network: "see the warnings of `peerbuild status` on those nodes, or build with --network none"
         case .egressControl: "install iproute2 and nftables on the nodes"
         case .isolation: "add a node without --network-mode host and --no-process-sandbox for untrusted builds"
-        case .mountBranches: "upgrade one of the nodes that lack only those"
         case .slot: "add a node with slots, or let steps wait for one with --placement-timeout"
         }
     }

@@ -2,7 +2,6 @@ internal import CacheMap
 package import Cluster
 internal import ClusterCache
 package import ClusterModel
-package import Gossip
 package import Interfaces
 internal import OCI
 internal import Synchronization
@@ -40,19 +39,6 @@ extension ClusterMounts: NodeComponent {
 
     package var stateUsage: [StateLimit: Int] {
         [.cacheMountHolders: holders.table.entries.count]
-    }
-
-    /// Hides this version's results with writes from a member of version 0.2.0.
-    package func memberChanged(_ change: MemberChange) async {
-        let (member, key) = (change.member, Lineage.mountWritesKey)
-        guard member.isUp, member.id != dialer.selfID, !member.metadata.capabilities.contains(.mountBranches),
-            invalidations.table[key] == nil
-        else { return }
-        let entry = Invalidation(
-            key: key, generation: invalidations.nextGeneration(), reason: .replaced(by: dialer.selfID),
-            isClusterLocal: true)
-        await invalidations.apply([entry])
-        jobs.start { [invalidations] in await invalidations.publish([entry]) }
     }
 
     package func drainReplicator() -> (any DrainReplicator)? {

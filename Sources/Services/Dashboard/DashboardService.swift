@@ -60,12 +60,10 @@ package final class DashboardService: NodeComponent {
                 group.addTask { _ = try await stream.receive() }
                 try await group.next()
             }
-        // Only nodes of version 0.2.0 ask, and an empty list means that the costs are unknown.
-        case .costs: try await stream.send(Peerbuild_Peer_V1_LiveResponse())
         case .address:
             let address = builds.links.own?.address ?? ""
             try await stream.send(Peerbuild_Peer_V1_LiveResponse.with { $0.address = address })
-        case nil: throw PeerCallError.malformed("an invalid dashboard request")
+        default: throw PeerCallError.malformed("an invalid dashboard request")
         }
         await stream.finish()
     }

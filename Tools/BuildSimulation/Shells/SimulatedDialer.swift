@@ -51,8 +51,7 @@ final class SimulatedDialer: ClusterMembership, @unchecked Sendable {
         if peer.condition == .draining { load.flags = .draining }
         if peer.condition == .notReady { load.fault = .runtime }
         let name = name(of: peer.peer)
-        var metadata = MemberMetadata(name: name, address: PeerAddress(host: name, port: 1), slots: load.slots)
-        metadata.capabilities = .mountBranches
+        let metadata = MemberMetadata(name: name, address: PeerAddress(host: name, port: 1), slots: load.slots)
         return Member(id: peer.peer, metadata: metadata, load: load)
     }
 }

@@ -36,7 +36,6 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
 
     var node: NodeInfo {
         var node = NodeInfo(peer: machine.id, slots: cpuCount)
-        node.capabilities = .mountBranches
         node.memory = cluster.settings.announcedMemory(of: machine.number)
         return node
     }

@@ -42,7 +42,7 @@ struct ReportQuery: Sendable {
         }
         guard let response = bytes.flatMap({ try? Peerbuild_V1_ExplainResponse(serializedBytes: $0) }) else {
             throw BuildError(
-                "no live node has the report of build \(reference); if it ran on version 0.2.0, ask its coordinator")
+                "no live node has the report of build \(reference); start the node that coordinated it")
         }
         return response
     }

@@ -11,17 +11,11 @@ extension NodeConfiguration {
         let untrusted = assigned.untrustedExamples(in: scopes)
         let all =
             nodeWarnings(untrusted) + accessWarnings(admitsStrangers: !untrusted.isEmpty)
-            + tableWarnings(assigned, untrusted) + loginWarnings(clusterSignsLogins) + deprecations
+            + tableWarnings(assigned, untrusted) + loginWarnings(clusterSignsLogins)
         return all.filter(\.applies).map { Finding(.warning, .configuration, $0.message, remedy: $0.remedy) }
     }
 
     typealias Warning = (applies: Bool, message: String, remedy: String)
-
-    var deprecations: [Warning] {
-        [("layer-mount", worker.layerMount != nil), ("no-layer-streaming", worker.disablesLayerStreaming)].map {
-            ($1, "--\($0) is deprecated and has no effect", "remove the flag, its variable or its configuration key")
-        }
-    }
 
     private var usesLogins: Bool { login.authorityKey != nil || login.guestScope != nil || !login.rules.isEmpty }
 

@@ -25,7 +25,6 @@ extension PlacementConstraints {
         entitlements = exec.requiredEntitlements.filter(granted.contains)
         devices = exec.cdiDevices.filter { requiresOptionalDevices || !$0.optional }.map(\.name)
         needsNetwork = exec.network == .unset
-        needsMountBranches = !operation.cacheMounts.isEmpty
     }
 
     private static func conditions(of filter: String) throws(VertexFailure) -> [LabelConstraint] {

@@ -62,11 +62,6 @@ package struct ExecutionService: NodeComponent {
         // A request without an operation joins the run of the key.
         guard request.operation.isEmpty else {
             let execution = try Self.execution(request, session, link)
-            // A coordinator of version 0.2.0 would run the next step on a node that cannot get this one's writes.
-            guard request.hasMounts || execution.operation.cacheMounts.isEmpty else {
-                try await stream.send(event(.rejected(executor.runner.node.capabilities)))
-                return await stream.finish()
-            }
             do {
                 return try await serve(stream, StepEventQueue(), link) {
                     try await executor.executeInSpan(caughtUp(execution), $0)

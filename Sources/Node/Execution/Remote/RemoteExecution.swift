@@ -84,7 +84,7 @@ package final class RemoteExecution: NodeComponent {
                         moved: PeerMessage.moved(finished), seconds: finished.seconds)
                 case .failed(let failure): return .failed(PeerMessage.failure(failure))
                 case .inputLost(let index): return .inputLost(Int(index))
-                // A draining node names itself, as in version 0.2.0.
+                // A draining node names itself.
                 case .requeuedFor(peer.rawValue): return .draining
                 case .requeuedFor(let node): return .requeued(for: PeerID(rawValue: node))
                 case .rejected(let bits): return .rejected(NodeCapabilities(rawValue: bits))

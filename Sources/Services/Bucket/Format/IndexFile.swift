@@ -24,7 +24,7 @@ package struct IndexFile: Hashable, Sendable {
 
     /// The format of packs, and of files that contain their items.
     static let format = 1
-    /// The format of files with a `table`, which version 0.2.0 refuses.
+    /// The format of files with a `table`.
     static let tableFormat = 2
     static let bytesMax = 256 << 20
     /// Items are compressed in sections of about this size.
@@ -114,7 +114,7 @@ extension IndexFile.Name {
 
 extension BucketItem {
     /// About the size of its encoding.
-    var encodedBytes: Int { 88 + value.count + 33 * contents.count + 16 * writers.count }
+    var encodedBytes: Int { 88 + value.count + 33 * contents.count }
 
     static func list(decoding bytes: [UInt8], access: Access) throws -> [BucketItem] {
         var (reader, items) = (ByteReader(bytes), [BucketItem]())
@@ -130,10 +130,8 @@ extension BucketItem {
         writer.append(version)
         writer.appendBlock(value)
         for time in [created, lastUsed] { writer.append(number: time) }
-        writer.append(list: writers.sorted { $0.key < $1.key }) { writer, entry in
-            writer.append(entry.key.rawValue)
-            writer.append(number: entry.value)
-        }
+        // The format has a list of nodes here, which only version 0.2.0 has filled.
+        writer.append(list: [PeerID]()) { _, _ in }
     }
 
     private init(from reader: inout ByteReader, access: Access) throws {
@@ -149,8 +147,6 @@ extension BucketItem {
             at: try reader.readNumber())
         contents = Array(keys.dropFirst())
         lastUsed = try reader.readNumber()
-        writers = Dictionary(
-            try reader.readList { (PeerID(rawValue: try $0.read()), try $0.readNumber(limit: .max)) },
-            uniquingKeysWith: max)
+        _ = try reader.readList { (try $0.read(UInt64.self), try $0.readNumber(limit: .max)) }
     }
 }

@@ -131,7 +131,7 @@ package enum PeerMessage {
         return ids.map(holder)
     }
 
-    /// Stands for the bucket among the IDs of nodes, as in version 0.2.0.
+    /// Stands for the bucket among the IDs of nodes.
     private static let bucketID = UInt64.max - 1
 
     private static func id(of holder: Holder) -> UInt64 { holder.node?.rawValue ?? bucketID }

@@ -36,7 +36,7 @@ package struct BucketItem: Hashable, Sendable {
             self.name = name
         }
 
-        /// The start of the names of the kind `build`, which is stored as `export` because version 0.2.0 lacks it.
+        /// The start of the names of the kind `build`, which is stored as `export`.
         package static let buildPrefix = Array("pb-build".utf8)
 
         /// Creates a key of the kind `build`.
@@ -83,8 +83,6 @@ package struct BucketItem: Hashable, Sendable {
     package var value: [UInt8]
     /// The layers or blobs without which the item is useless.
     package var contents: [Key] = []
-    /// Only version 0.2.0 uses it, for a mount; garbage collection keeps it for that version.
-    package var writers: [PeerID: Int64] = [:]
     /// Unix times in seconds.
     package var created: Int64
     package var lastUsed: Int64
