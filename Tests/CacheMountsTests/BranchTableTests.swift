@@ -95,6 +95,37 @@ import Testing
         #expect(read(by: 3) == .inherited(.root))
     }
 
+    @Test func `a branch that was copied from a mount that is now withheld serves nobody`() throws {
+        var node: Node = Node()
+        let child: MountName = MountName(key: .of([3]), id: "/c", scope: try #require(CacheScope("shop")))
+        func request(by build: UInt64, isWithheld: Bool) -> BranchRequest {
+            var request: BranchRequest = node.request(build: build)
+            request.sources[0].isWithheld = isWithheld
+            request.sources.insert(.init(mount: child, generation: MountGeneration(), allowsSecrets: true), at: 0)
+            return request
+        }
+        let root: (branch: BranchID, write: MountWrite) = try node.run(node.request(build: 1))
+        node.save(root.branch)
+        let copy: BranchID = try node.run(request(by: 2, isWithheld: false)).branch
+        node.save(copy)
+        #expect(try #require(node.table[copy]).history.contains(root.write))
+
+        // Another node finds both only in the bucket.
+        var search: BranchSearch = BranchSearch()
+        search.depth = .all
+        search.offers = node.table.offers(of: [Self.mount.key, child.key], at: node.now)
+        for index in search.offers.indices { search.offers[index].holder = .bucket }
+        var other: Node = Node()
+        let decision: BranchDecision = other.table.choose(for: request(by: 3, isWithheld: true), &search, at: .zero)
+        let created: Branch = try #require(other.table.branches.first)
+        #expect(decision == .granted(created.id, .create, BranchReason(basis: .empty)))
+
+        let clean: BranchID = try node.run(request(by: 3, isWithheld: true)).branch
+        #expect(try !#require(node.table[clean]).history.contains(root.write))
+        #expect(node.table[copy] == nil)
+        #expect(try node.run(request(by: 4, isWithheld: true)).branch == clean)
+    }
+
     @Test func `of two diverged writes, the older one is missing`() throws {
         var node = Node()
         let requests = [node.request(build: 1, .private)]

@@ -67,7 +67,7 @@ struct ScopedMountTests {
 
     @Test(arguments: [1, 3])
     func `a scope inherits a mount from its ancestors and never writes back`(nodes: Int) async throws {
-        try await Mounts.with(nodes) { cluster in
+        try await Mounts.with(nodes, change: { $0.mounts.sharesRootScope = true }) { cluster in
             let (root, main) = (try Client("", at: 0, cluster), try Client("a", at: 0, cluster))
             let (pull, team) = (try Client("a/x/pr", at: 1, cluster), try Client("b", at: 2, cluster))
             try await root.run("echo root > r; echo root > t")
@@ -84,8 +84,21 @@ struct ScopedMountTests {
         }
     }
 
-    @Test func `a step gets the files of a cached step, whether its own scope or the parent has run that`() async throws
-    {
+    @Test func `by default a scope inherits from its base, and nothing from the root scope`() async throws {
+        try await Mounts.with(2) { cluster in
+            try await Client("", at: 0, cluster).run("echo root > r")
+            #expect(try await Client("blog", at: 0, cluster).files().isEmpty)
+            #expect(try await Client("blog/main/pr-7", at: 1, cluster).files().isEmpty)
+            try await Client("shop/main", at: 0, cluster).run("echo main > m")
+            #expect(try await Client("shop/main/pr-7", at: 1, cluster).files() == ["m:main"])
+            #expect(try await Client("", at: 1, cluster).files() == ["r:root"])
+        }
+    }
+
+    @Test(arguments: ["a", ""])
+    func `a step gets the files of a cached step, whether its own scope or an ancestor has run that`(
+        ancestor: String
+    ) async throws {
         try await Mounts.with(1) { cluster in
             /// Adds a package to the mount's index, and then looks for it there.
             func build(_ package: String, edit: Int, in scope: String) async throws -> String {
@@ -107,7 +120,8 @@ struct ScopedMountTests {
                 return String(decoding: output, as: UTF8.self)
             }
             let history = [
-                ("one", "a"), ("two", "a/pr"), ("three", "a"), ("two", "a/pr"), ("three", "a/pr"), ("two", "a/pr"),
+                ("one", ancestor), ("two", "a/pr"), ("three", ancestor), ("two", "a/pr"), ("three", "a/pr"),
+                ("two", "a/pr"),
             ]
             for (edit, (package, scope)) in history.enumerated() {
                 let found = try await build(package, edit: edit, in: scope)
@@ -117,7 +131,7 @@ struct ScopedMountTests {
     }
 
     @Test func `a reset and a lock stay in their scope`() async throws {
-        try await Mounts.with(2) { cluster in
+        try await Mounts.with(2, change: { $0.mounts.sharesRootScope = true }) { cluster in
             let (main, pull) = (try Client("a", at: 0, cluster), try Client("a/pr", at: 1, cluster))
             try await main.run("echo main > m")
             let output = Mounts.Output()
@@ -163,7 +177,7 @@ struct ScopedMountTests {
 
     @Test(arguments: [1, 3])
     func `a mount with secrets is not inherited, and marks its readers and their mounts`(nodes: Int) async throws {
-        try await Mounts.with(nodes) { cluster in
+        try await Mounts.with(nodes, change: { $0.mounts.sharesRootScope = true }) { cluster in
             let (main, pull) = (try Client("a", at: 0, cluster), try Client("a/pr", at: 2, cluster))
             let (elsewhere, reader, clean) = (try Client("a", at: 1, cluster), SecretUse(), SecretUse())
             try await Client("", at: 0, cluster).run("echo root > r")

@@ -284,6 +284,29 @@ extension EndToEnd {
             }
         }
 
+        @Test func `neither a scope nor its read-only key gets the cache mounts of the root scope`() async throws {
+            try await TestBucket.with { bucket in
+                let project: BucketProject = try await BucketProject(bucket)
+                func run(_ command: String, _ flags: [String], _ environment: [String: String] = [:]) async throws {
+                    let context: String = try bucket.workspace.context(
+                        "FROM base\nRUN --mount=type=cache,target=/c \(command)\n")
+                    let result: Command.Result = try await project.startRunner(context, flags, environment: environment)
+                        .end(within: 200)
+                    #expect(result.status == 0, "\(result)")
+                }
+                try await run("touch /c/root", [])
+                try await run("test ! -e /c/root", ["--scope", "blog"])
+                let key: String = try await bucket.workspace.check([
+                    try TestNode.binary(), "keygen", "--read-only-from", bucket.keyFile, "--scope", "shop",
+                ])
+                // A runner chooses its own settings.
+                var environment: [String: String] = ["PEERBUILD_SHARE_ROOT_CACHE_MOUNTS": "true"]
+                try await run("test -e /c/root", ["--scope", "docs"], environment)
+                environment["PEERBUILD_CACHE_BUCKET_KEY_FILE"] = try bucket.workspace.write(key, to: "r", mode: 0o600)
+                try await run("test ! -e /c/root", ["--scope", "shop"], environment)
+            }
+        }
+
         @Test func `the least recently used results are deleted at the size limit and by prune`() async throws {
             try await TestBucket.with { bucket in
                 let (project, cluster) = (

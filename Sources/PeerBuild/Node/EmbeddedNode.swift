@@ -15,7 +15,9 @@ struct EmbeddedNode {
     /// The prefixes of the keys that would make it a member, let others reach it, or take the directory of a node.
     private static let ignoredKeys = ["cluster.", "grpc.", "http.", "login.", "roles.", "root"]
     /// The exceptions, which concern how a node runs its own steps.
-    private static let keptKeys = ["cluster.spare-slots", "cluster.local-cache-mounts"]
+    private static let keptKeys = [
+        "cluster.spare-slots", "cluster.local-cache-mounts", "cluster.share-root-cache-mounts",
+    ]
     /// The maximum wait for other commands that use the state directory.
     private static let lockTimeout = Duration.seconds(3_600)
     private static let lockPollInterval = Duration.milliseconds(200)

@@ -91,12 +91,15 @@ extension ClusterMounts: BucketSource {
         // Every node that has the snapshot writes the same item.
         var offer = offer
         offer.branch = BranchID(key: mount.key, number: 0)
+        // The read-only key of any scope decrypts the other items of the root scope.
+        let mark: AccessMark = settings.withholdsMounts(of: mount.scope) ? .secret : offer.history.mark
         var item = BucketItem(
-            .init(.mount, mount.key), access: .init(mount.scope, mark: offer.history.mark), value: offer.encoded,
+            .init(.mount, mount.key), access: .init(mount.scope, mark: mark), value: offer.encoded,
             at: clock.unixNanoseconds / 1_000_000_000)
         item.contents = layer.map { [.init(.layer, $0)] } ?? []
         let inherited = table.branches.filter {
             $0.mount.id == mount.id && $0.mount.scope != mount.scope && $0.mount.scope.contains(mount.scope)
+                && !settings.withholdsMounts(of: $0.mount.scope)
         }
         let bases = await (known + stored(inherited.map(\.mount)))
             .filter { $0.offer.snapshot != nil && $0.item.access.isImplied(by: item.access) }

@@ -130,9 +130,14 @@ extension ClusterMounts: CacheMountProvider {
     }
 
     /// Returns a step's mount, and then those of its ancestor scopes up to the first one that was reset.
+    ///
+    /// A withheld mount comes last even after a reset, because a nearer scope may have an earlier copy of it.
     func sources(of use: CacheMountUse, _ context: OperationContext) -> [BranchRequest.Source] {
         var sources: [BranchRequest.Source] = []
+        var inherits: Bool = true
         for scope in context.scope.readable {
+            let isWithheld: Bool = scope != context.scope && settings.withholdsMounts(of: scope)
+            guard inherits || isWithheld else { continue }
             let mount = MountName(
                 id: use.id, rootKey: use.rootKey, scope: scope,
                 revocation: invalidations.table.revocationGeneration(in: scope))
@@ -141,8 +146,11 @@ extension ClusterMounts: CacheMountProvider {
                 || context.build?.secretSharingScopes.contains(scope) == true
                     && settings.scopes.sharesSecretResults(of: scope)
             let generation = generation(of: mount.key, in: context.scope)
-            sources.append(BranchRequest.Source(mount: mount, generation: generation, allowsSecrets: allowsSecrets))
-            if generation.wasReset || settings.isLocal(use.id) { break }
+            sources.append(
+                BranchRequest.Source(
+                    mount: mount, generation: generation, allowsSecrets: allowsSecrets, isWithheld: isWithheld))
+            if settings.isLocal(use.id) { break }
+            if generation.wasReset { inherits = false }
         }
         return sources
     }

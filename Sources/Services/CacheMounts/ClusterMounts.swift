@@ -194,10 +194,13 @@ package final class ClusterMounts: Sendable {
         guard !ids.isEmpty, !dialer.livePeerIDs.isEmpty else { return [] }
         _ = await holders.catchUp(within: PeerClient.offerTimeout)
         let entries = holders.table.entries
+        let scopes: [CacheScope] = build.scope.readable.filter {
+            $0 == build.scope || !settings.withholdsMounts(of: $0)
+        }
         return ids.map { id in
             let hash = MountHolder.hash(ofID: id)
             let live = entries.filter { $0.id == hash && dialer.isLive($0.key.node) }
-            return build.scope.readable.lazy.compactMap { scope in
+            return scopes.lazy.compactMap { scope in
                 live.filter { $0.scope == scope }.likelyNodes(for: build.project).first
             }.first.map { [$0] } ?? []
         }

@@ -1,4 +1,5 @@
 package import Authorization
+internal import ClusterModel
 
 /// The operator's settings for cache mounts.
 ///
@@ -8,6 +9,8 @@ package struct MountSettings: Sendable, Hashable {
     package var local: [String] = []
     /// The ids of mounts that one step at a time uses in the whole cluster, so that they never branch.
     package var singleBranch: [String] = []
+    /// Whether other scopes inherit the mounts of the root scope, in which unrelated projects build.
+    package var sharesRootScope: Bool = false
     /// The maximum size of a snapshot.
     ///
     /// A step may wait for a snapshot, which takes a minute or two at this size.
@@ -21,6 +24,9 @@ package struct MountSettings: Sendable, Hashable {
 
     /// Creates settings that share all mounts.
     package init() {}
+
+    /// Whether the mounts of a scope are kept from its descendants.
+    func withholdsMounts(of scope: CacheScope) -> Bool { scope.isRoot && !sharesRootScope }
 
     func isLocal(_ id: String) -> Bool { Self.matches(id, local) }
 

@@ -62,6 +62,8 @@ final class NodeShells: @unchecked Sendable {
         let cache = SimulatedCache(node, invalidations: invalidations)
         disk = SimulatedMountDisk(node, clock: clock)
         var mountSettings = MountSettings()
+        // So that the scopes of a script have the most ancestors to inherit from.
+        mountSettings.sharesRootScope = true
         if settings.defect == .noSnapshots { mountSettings.local = ["*"] }
         let claims = ClaimClient(
             claimServer: claimServer,

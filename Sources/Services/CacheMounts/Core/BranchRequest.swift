@@ -10,6 +10,8 @@ struct BranchRequest: Sendable {
         let generation: MountGeneration
         /// Whether the step may get files that derive from secrets.
         let allowsSecrets: Bool
+        /// Whether the step gets nothing of this mount, and no branch that was copied from it earlier.
+        var isWithheld: Bool = false
     }
 
     /// Identifies the step on its node.

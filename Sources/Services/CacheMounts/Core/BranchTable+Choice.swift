@@ -40,7 +40,10 @@ extension BranchTable {
 
     mutating func choose(for request: BranchRequest, _ search: inout BranchSearch, at now: Duration) -> BranchDecision {
         removeBranches(before: request.sources[0], at: now)
-        let (all, dropped) = options(for: request, search, at: now)
+        let withheld: [MountHistory] = withheldHistories(for: request, search)
+        removeCopies(of: withheld, for: request)
+        let (found, dropped) = options(for: request, search, at: now)
+        let all: [Option] = found.filter { !withheld.contains(where: $0.history.overlaps) }
         let ranked = ranked(all.filter { request.requirements.required.allSatisfy($0.history.contains) }, for: request)
         // The newest state may be a replica, on a node that has not written.
         if request.isSingleBranch, search.depth < .all { return .search(.all) }
@@ -118,6 +121,7 @@ extension BranchTable {
                 continue
             }
             let source = request.sources[depth]
+            guard !source.isWithheld else { continue }
             if !source.allowsSecrets, !offer.history.mark.isReadable(withAccessTo: request.provenSources) {
                 dropped = dropped ?? .forbidden(source.mount.scope)
             } else if !search.mayTry(offer) {
@@ -132,6 +136,23 @@ extension BranchTable {
         empty.generation = request.sources[0].generation.stamp
         options = options.filter { $0.offer != nil || isCurrent($0.history, 0, request) }
         return (options + [Option(place: .empty, history: empty, depth: keys.count)], dropped)
+    }
+
+    /// Returns the known states of the mounts that are withheld from a step.
+    ///
+    /// A scope may have copied one while the mount was shared, and that copy has the same files.
+    private func withheldHistories(for request: BranchRequest, _ search: BranchSearch) -> [MountHistory] {
+        let keys: [Digest] = request.sources.filter(\.isWithheld).map(\.mount.key)
+        return branches.filter { keys.contains($0.id.key) }.map(\.history)
+            + search.offers.filter { keys.contains($0.branch.key) }.map(\.history)
+    }
+
+    /// Removes the copies of withheld states, which nobody could recognize after the eviction of those.
+    private mutating func removeCopies(of withheld: [MountHistory], for request: BranchRequest) {
+        let keys: [Digest] = request.sources.filter { !$0.isWithheld }.map(\.mount.key)
+        for branch in branches where keys.contains(branch.id.key) && branch.isUnused {
+            if withheld.contains(where: branch.history.overlaps) { remove(branch.id) }
+        }
     }
 
     /// A build keeps its own branch when another one resets the mount, or its earlier steps would have to run again.

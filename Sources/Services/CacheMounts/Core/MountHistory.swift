@@ -34,6 +34,11 @@ struct MountHistory: Hashable, Sendable {
     /// Whether this history is the other one, or continues it.
     func contains(_ other: MountHistory) -> Bool { other.head.map { writers[$0.key] >= $0.value } ?? true }
 
+    /// Whether both histories have a write in common, because one is a copy of some state of the other.
+    func overlaps(_ other: MountHistory) -> Bool {
+        !Set(writers.entries.lazy.map(\.key)).isDisjoint(with: other.writers.entries.lazy.map(\.key))
+    }
+
     /// Adds the write of a step; the directories of its `required` writes are forgotten last.
     mutating func append(_ write: MountWrite, by user: MountUser, required: [MountWrite], at unixMilliseconds: UInt64) {
         for earlier in required.reversed() where contains(earlier) {
