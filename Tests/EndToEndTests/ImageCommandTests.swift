@@ -17,6 +17,24 @@ extension EndToEnd {
             var manifests: [Manifest]
         }
 
+        @Test func `after all nodes have stopped, the first list waits for a holder that starts later`() async throws {
+            try await withWorkspace { workspace in
+                let cluster: TestCluster = try await TestCluster.start(["a", "b"], in: workspace)
+                let first: TestNode = try cluster["a"]
+                let context: String = try workspace.context("FROM scratch\nCOPY one /\n", ["one": "1"])
+                try await first.mustBuild(context, base: cluster.base, ["--save", "-t", "app:1"])
+                let list: [String] = ["image", "ls", "--format", "json"]
+                let before: String = try await first.command(list).output
+                for node in cluster.nodes { try await node.stop() }
+                try await first.start()
+                let listing: Command = try workspace.start([try TestNode.binary()] + list + ["--addr", first.address])
+                let later: TestNode = try TestNode(
+                    "b", in: workspace, join: [try await first.peerAddress()], keyFile: workspace.path + "/key")
+                try await later.start()
+                #expect(try await listing.end().output == before)
+            }
+        }
+
         @Test(.enabled(if: DockerRegistry.canAuthenticate))
         func `a holder pushes a saved image with the credentials of another node's client`() async throws {
             let registry = try await DockerRegistry.start(user: "ci", password: "marker")

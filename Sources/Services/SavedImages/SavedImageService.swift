@@ -32,6 +32,10 @@ package final class SavedImageService: NodeComponent {
     private static let maintenanceInterval = Duration.seconds(15)
     /// The time for which a list, or a pull of a known digest, waits for the witnesses; the dashboard must not hang.
     private static let listTimeout = Duration.seconds(2)
+    /// The time after a restart for which a list waits for the other nodes, which may be starting too.
+    private static let restartTimeout: Duration = .seconds(10)
+    /// The interval at which such a list looks for the holders.
+    private static let holderPollInterval: Duration = .milliseconds(50)
 
     package let settings: SavedImageSettings
     private let quota: Int64
@@ -43,6 +47,8 @@ package final class SavedImageService: NodeComponent {
     private let blobs: ContentStore
     /// The checksums of the revocations and of the index when no image was left to remove.
     private let checked = Mutex<[UInt64]>([])
+    /// The end of `restartTimeout`; nil if the node has started without images.
+    private let restartDeadline: Mutex<ContinuousClock.Instant?>
     private let selfID: PeerID
     private let logger: Logger
 
@@ -61,6 +67,7 @@ package final class SavedImageService: NodeComponent {
         selfID = cluster.selfID
         quota = settings.quota(forCacheOf: disk.capacity)
         store = try SavedImageStore(maps: maps, selfID: selfID, blobs: stores.blobs, logger: logger)
+        restartDeadline = Mutex(store.table.entries.isEmpty ? nil : .now + Self.restartTimeout)
         holders = SavedImageHolders(
             store: store, cluster: cluster, blobs: stores.blobs, fetcher: fetcher, disk: disk,
             bytesMax: settings.quota == nil ? quota : .max, repairDelay: settings.repairDelay, logger: logger)
@@ -72,6 +79,11 @@ package final class SavedImageService: NodeComponent {
             do { try await holders.hold(image) } catch { return Google_Protobuf_StringValue("\(error)") }
             return Google_Protobuf_StringValue()
         }
+    }
+
+    package func start() async {
+        // Opening a large root directory may have taken most of the time.
+        restartDeadline.withLock { if $0 != nil { $0 = .now + Self.restartTimeout } }
     }
 
     /// Expires and repairs images until the task is cancelled.
@@ -282,8 +294,21 @@ extension SavedImageService: SavedImageIndex {
     }
 
     package func images(below scope: CacheScope) async -> [SavedImage] {
+        await waitForHoldersAfterRestart()
         await catchUpWithBucket()
         return await store.currentTable(within: Self.listTimeout).images(below: scope, at: UnixTime.seconds)
+    }
+
+    /// Waits until a node that has just restarted knows the holders of its images, or the time for that has passed.
+    ///
+    /// Before that, it would show images without holders, and miss the saves that only other nodes have recorded.
+    private func waitForHoldersAfterRestart() async {
+        guard let deadline = restartDeadline.withLock(\.self) else { return }
+        while .now < deadline {
+            let expected: Set<PeerID> = Set(store.table.images(below: .root, at: UnixTime.seconds).flatMap(\.holders))
+            guard !expected.isSubset(of: holders.view.live) else { return }
+            do { try await Task.sleep(for: Self.holderPollInterval) } catch { return }
+        }
     }
 
     package func remove(_ images: [SavedImage]) async throws {
