@@ -17,7 +17,7 @@ jobs:
         command:
           - scripts/soak linux-6.1
           - scripts/soak cgroup-v2-limits
-          - scripts/soak rolling-upgrade
+          - scripts/soak upgrade
           - scripts/soak sanitizers
           - scripts/soak rolling-restart
           - scripts/soak commit-crashes

@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ inputs.timeout-minutes }}
     steps:
-      # The rolling upgrade builds the previous release's commit.
+      # The scenario `upgrade` builds the previous release's commit.
       - uses: actions/checkout@v4
         with: {persist-credentials: false, fetch-depth: 0}
       # The scripts install buildx, MinIO and Garage with it.

@@ -1,4 +1,4 @@
-# Sourced by rolling-restart and rolling-upgrade after scripts/lib/cluster.sh: three nodes under a load of builds over TLS.
+# Sourced by rolling-restart and upgrade after scripts/lib/cluster.sh: three nodes under a load of builds over TLS.
 # The caller must have its own network namespace. $clients lists the executables that submit builds, one at a time each.
 
 loads=()

@@ -55,16 +55,21 @@ build_any() {
     [ -x "$peerbuild" ] || fail "there is no executable $peerbuild"
 }
 
-# Sets $buildx to the executable that $PEERBUILD_TEST_BUILDX names, to conda-forge's, or to this machine's.
-need_buildx() {
-    local prefix=$PWD/.build/docker-buildx
-    if [ -z "${PEERBUILD_TEST_BUILDX:-}" ] && [ ! -x "$prefix/bin/docker-buildx" ] && command -v micromamba >/dev/null; then
-        micromamba create -y -q -p "$prefix" -c conda-forge docker-buildx >/dev/null || true
+# need_program VARIABLE NAME PACKAGE: exports the path of the executable that VARIABLE names, of conda-forge's, or of this machine's.
+need_program() {
+    local prefix=$PWD/.build/$3 path
+    if [ -z "${!1:-}" ] && [ ! -x "$prefix/bin/$2" ] && command -v micromamba >/dev/null; then
+        micromamba create -y -q -p "$prefix" -c conda-forge "$3" >/dev/null || true
     fi
-    buildx=$(PATH=$prefix/bin:$PATH:/usr/libexec/docker/cli-plugins command -v "${PEERBUILD_TEST_BUILDX:-docker-buildx}") ||
-        fail "found no docker-buildx; install it or micromamba, or set PEERBUILD_TEST_BUILDX"
-    buildx=$(realpath "$buildx")
-    export PEERBUILD_TEST_BUILDX=$buildx
+    path=$(PATH=$prefix/bin:$PATH:/usr/libexec/docker/cli-plugins command -v "${!1:-$2}") ||
+        fail "found no $2; install it or micromamba, or set $1"
+    export "$1=$(realpath "$path")"
+}
+
+# Sets $buildx.
+need_buildx() {
+    need_program PEERBUILD_TEST_BUILDX docker-buildx docker-buildx
+    buildx=$PEERBUILD_TEST_BUILDX
 }
 
 # Puts prometheus and promtool into the PATH. Debian's package is only unpacked, because it would start a service.
