@@ -129,7 +129,7 @@ let package = Package(
             ]),
         target("LLB", in: "Sources/Model", ["OCI", protobuf]),
         target("OCI", in: "Sources/Model", ["COpenSSL", "GoFormats"], settings: core),
-        target("PathPatterns", in: "Sources/Model", [], settings: core),
+        target("PathPatterns", in: "Sources/Model", ["GoFormats"], settings: core),
         target("SourcePolicies", in: "Sources/Model", ["GoFormats", "LLB", protobuf]),
 
         // Encrypted connections between nodes.
@@ -418,8 +418,8 @@ let package = Package(
             "ClusterTests",
             [
                 "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "Coordinator",
-                "Daemon", "Gossip", "History", "Interfaces", "LLB", "NodeFixtures", "OCI", "ReplicatedState", "Sodium",
-                "Solver", "Tasks", "Transfer", "Wire", logging, protobuf,
+                "Daemon", "Gossip", "History", "Interfaces", "LLB", "NodeFixtures", "OCI", "Sodium", "Solver", "Tasks",
+                "Wire", logging, protobuf,
             ]),
         tests("ContentStoreTests", ["ClusterModel", "ContentStore", "OCI", "Tasks"]),
         tests(

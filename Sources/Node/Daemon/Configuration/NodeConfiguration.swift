@@ -250,8 +250,6 @@ package struct NodeConfiguration: Sendable {
         package var runtimePath: String?
         package var forbidsNewPrivileges = false
         package var sharesPIDNamespace = false
-        package var layerMount: String?
-        package var disablesLayerStreaming = false
         package var networkMode = StepNetworkMode.automatic
         package var networkRange: IPv4Subnet?
         package var allowsCloudMetadata = false
@@ -297,13 +295,6 @@ package struct NodeConfiguration: Sendable {
                 \.worker.sharesPIDNamespace, .boolean, .flag("no-process-sandbox"), key: "worker.oci.noProcessSandbox",
                 help: "Run steps in the PID namespace of a rootless node, for unprivileged containers"),
             Setting(
-                \.worker.layerMount, .optional(.string("mode")), .flag("layer-mount"), key: "worker.oci.layer-mount",
-                help: "Deprecated: has no effect"),
-            Setting(
-                \.worker.disablesLayerStreaming, .boolean, .flag("no-layer-streaming"),
-                key: "worker.oci.no-layer-streaming",
-                help: "Deprecated: has no effect"),
-            Setting(
                 \.worker.networkMode, .choice("mode"), .flag("network-mode"), key: "worker.oci.networkMode",
                 help: "Set the network of steps: auto, bridge, host or none"),
             Setting(
@@ -323,6 +314,10 @@ package struct NodeConfiguration: Sendable {
                 \.mounts.singleBranch, .cacheMountIDs, .flag("single-branch-cache-mount"),
                 key: "cluster.single-branch-cache-mounts",
                 help: "Let one step at a time use this cache mount in the whole cluster; a trailing * is a wildcard"),
+            Setting(
+                \.mounts.sharesRootScope, .boolean, .flag("share-root-cache-mounts"),
+                key: "cluster.share-root-cache-mounts",
+                help: "Let every scope read the cache mounts of the clients without a scope"),
         ]
     }
 

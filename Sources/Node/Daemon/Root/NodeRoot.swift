@@ -32,9 +32,6 @@ struct NodeRoot: Sendable {
         lock = try RootLock(root: root)
         try RootOwnership(root: root).adopt()
         if let summary = ContainerExecutor.rootlessSummary { logger.notice("\(summary)") }
-        for warning in settings.deprecations where warning.applies {
-            logger.warning("\(warning.message); \(warning.remedy)")
-        }
         if let problem = SnapshotStore.formatProblem(at: root + "/snapshots") { throw NodeError.root(root, problem) }
         identity = try NodeIdentity.loadOrCreate(file: root + "/identity")
         selfID = PeerID(rawValue: identity.id)
