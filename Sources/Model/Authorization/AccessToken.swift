@@ -65,8 +65,6 @@ package struct AccessToken: Sendable, Hashable {
     }
 
     /// The bytes that are signed: one field on each line, and last the name, which may contain anything.
-    ///
-    /// Version 0.2.0 cannot read the first line of a sign-in. It refuses the token, and so never ignores a sign-out.
     package var claims: [UInt8] {
         let first = (["\(expiry)"] + (signIn.map { [$0] + otherScopes.map(\.path) } ?? [])).joined(separator: " ")
         return Array("\(first)\n\(scope.path)\n\(repositories.joined(separator: " "))\n\(name)".utf8)

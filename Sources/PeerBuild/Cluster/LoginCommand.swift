@@ -52,18 +52,15 @@ struct LoginCommand: AsyncParsableCommand {
         var login = try target(environment, store)
         let key = try CertificateAuthority.makeClientKey()
         let certificate: String
-        var offer: LoginOffer?
+        let offer: LoginOffer
         // Nobody opens a link in the log of a job.
         if token.isSelected || CIJob.isActive() {
             guard scope == nil else { throw CommandError(usage: "--scope is for people; a job's rule gives its scope") }
             certificate = try await token.certificate(for: key.publicKey, at: login.url, trusting: login.authority).text
-            // Version 0.2.0 has no offer.
-            do { offer = try await SignInClient(login: login).offer() } catch {
-                if login.authority == nil { throw error }
-            }
+            offer = try await SignInClient(login: login).offer()
         } else {
             offer = try await SignInClient(login: login).offer()
-            guard let page = offer?.page else {
+            guard let page = offer.page else {
                 throw CommandError(
                     "people cannot sign in to this cluster, which has no login.issuer; " + TokenFlags.missing)
             }
@@ -73,7 +70,7 @@ struct LoginCommand: AsyncParsableCommand {
             login.record(issued)
         }
         let host = HTTPAddress(login.url)?.host ?? ""
-        let named = offer?.addresses.isEmpty == false ? offer?.addresses.joined(separator: ",") : nil
+        let named = offer.addresses.isEmpty ? nil : offer.addresses.joined(separator: ",")
         let addresses = try APIAddress.list(addr ?? named ?? "tcp://\(host):1234").map(\.description)
         if addr ?? named == nil, HTTPAddress(login.url)?.port == nil {
             Terminal.printError("warning: the cluster sets no login.address; if \(addresses[0]) is wrong, add --addr")
@@ -81,7 +78,7 @@ struct LoginCommand: AsyncParsableCommand {
         var context = ClientContext(host: host, addresses: addresses)
         context.login = login
         // An Ingress may have another CA than the nodes.
-        let (given, offered) = (login.authority ?? "", offer?.authority ?? "")
+        let (given, offered) = (login.authority ?? "", offer.authority)
         let bundle =
             given.contains(offered) || offered.isEmpty ? given : offered + (offered.contains(given) ? "" : given)
         let files = [("ca.pem", bundle), ("key.pem", key.privateKey), ("cert.pem", certificate)]
