@@ -113,4 +113,35 @@ import Testing
         #expect(expired(age: 100) == 100)
         #expect(CacheExpiry(shortestOf: [.zero], started: 1) == nil)
     }
+
+    /// The lineage of a step at second 900 whose cache mount the build `bN` of the client `cN` wrote at second N.
+    private static func reader(ofWrites count: Int, after revocation: Int64 = 0) throws -> Lineage {
+        var writers: ProducerSet = ProducerSet()
+        for number in 1...count {
+            writers.formUnion(try step(by: "b\(number)", client: "c\(number)", in: "", at: Int64(number)).producers)
+        }
+        #expect(writers.entries.count <= 2 * ProducerSet.detailMax + 1)
+        var lineage: Lineage = try step(by: "reader", client: "honest", in: "", at: 900, after: revocation)
+        lineage.add(writers, after: revocation)
+        return try Lineage(decoding: lineage.encoded)
+    }
+
+    @Test(arguments: [3, 40, 100])
+    func `a reader of a cache mount is revoked with each writer, however many there are`(count: Int) throws {
+        let reader: Lineage = try Self.reader(ofWrites: count)
+        for number in 1...count {
+            #expect(!Self.table { $0.producer = .build("b\(number)") }.isValid(reader))
+            #expect(!Self.table { $0.producer = .identity("c\(number)") }.isValid(reader))
+            let second: UInt32 = UInt32(number)
+            #expect(!Self.table { ($0.since, $0.before) = (second, second + 1) }.isValid(reader))
+        }
+        #expect(Self.table { $0.producer = .build("other") }.isValid(reader) == (count == 3))
+        #expect(Self.table { $0.producer = .identity("other") }.isValid(reader) == (count < 100))
+        #expect(Self.table { ($0.since, $0.before) = (200, 800) }.isValid(reader))
+    }
+
+    @Test func `forgotten writers do not invalidate a step that ran after the revocation`() throws {
+        let reader: Lineage = try Self.reader(ofWrites: 100, after: Self.generation)
+        #expect(Self.table { $0.producer = .build("other") }.isValid(reader))
+    }
 }

@@ -61,6 +61,20 @@ import Transfer
         }
     }
 
+    @Test func `after a revocation, a client without digests sends its files again`() async throws {
+        try await Self.with { _, snapshots, directory in
+            let client: DirectorySession = Self.client(of: directory, sharedKey: "key", listsDigests: false)
+            // Small files are sent anyway, as samples.
+            try Self.shell("truncate -s 4M large; for n in $(seq 300); do echo same > f$n; done", in: directory)
+            for generation: Int64 in [0, 0, 7] {
+                let sources: LocalSources = try LocalSources(
+                    root: directory + ".contexts", snapshots: snapshots, revocation: { _ in generation })
+                try await Self.expectExact(sources, client, snapshots, directory)
+            }
+            #expect(client.syncs.map { $0.contains("large") } == [true, false, true])
+        }
+    }
+
     @Test func `a sync with new include patterns starts from the most recently used context`() async throws {
         try await Self.with { sources, _, directory in
             let client = Self.client(of: directory, sharedKey: "key")

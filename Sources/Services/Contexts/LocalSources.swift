@@ -64,15 +64,17 @@ package actor LocalSources {
 
         init(
             _ request: DirectoryRequest, hint: String, _ session: any ClientSession, _ scope: CacheScope,
-            held: LayerPins
+            revocation: Int64, held: LayerPins
         ) {
             self.scope = scope
             self.held = held
             isKeyless = session.sharedKey.isEmpty
             // Clients that list digests do not depend on the order of syncs, so they do not report theirs.
             listsDigests = session.serves(DirectoryRequest.digestsMethod)
+            // A revoked client may have planted files with the metadata of honest ones. Digests cannot be imitated.
+            let period: [String] = revocation > 0 ? ["revocation \(revocation)"] : []
             source = scope.storageKey(
-                digest([request.name, hint, session.sharedKey] + (listsDigests ? ["digests"] : [])))
+                digest([request.name, hint, session.sharedKey] + (listsDigests ? ["digests"] : period)))
             var lists = [request.includePatterns, request.excludePatterns, request.followPaths]
             if let whole = request.contentPatterns { lists.append(["listed"] + whole) }
             patterns = digest(lists.map { $0.joined(separator: "\n") })
@@ -88,14 +90,17 @@ package actor LocalSources {
     private let cluster: Cluster?
     /// Nil outside a node.
     private let integrity: StoreIntegrity?
+    /// Returns the generation of the newest revocation that affects a scope.
+    private let revocation: @Sendable (CacheScope) -> Int64
     private var directories: [String: Entry] = [:]
     private var uses: UInt64 = 0
     private let locks = KeyedLock<Digest>()
 
     package init(
         root: String, snapshots: SnapshotStore, cluster: Cluster? = nil, integrity: StoreIntegrity? = nil,
-        scopes: ScopePolicies = ScopePolicies()
+        scopes: ScopePolicies = ScopePolicies(), revocation: @escaping @Sendable (CacheScope) -> Int64 = { _ in 0 }
     ) throws {
+        self.revocation = revocation
         self.scopes = scopes
         self.cluster = cluster
         self.integrity = integrity
@@ -129,7 +134,8 @@ package actor LocalSources {
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerChain {
         try await CorruptDataError.retrying { @Sendable _ in
-            let sync = Sync(request, hint: hint, session, scope, held: LayerPins(snapshots))
+            let sync = Sync(
+                request, hint: hint, session, scope, revocation: revocation(scope), held: LayerPins(snapshots))
             return try await run(
                 sync, request, session: session, canFailOver: canFailOver, waits: waits, progress: progress)
         }

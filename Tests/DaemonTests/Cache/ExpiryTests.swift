@@ -194,6 +194,24 @@ import Wire
             })
     }
 
+    @Test(arguments: [0, 1])
+    func `a result that has read a cache mount is revoked with the build that wrote it`(node: Int) async throws {
+        try await TestCluster.with(2) { cluster in
+            func read(_ reference: String) async throws -> String {
+                try await Self.build(
+                    reference, at: node, cluster, script: "cat /cache/p > /value || echo clean > /value",
+                    change: Self.addCacheMount)
+            }
+            _ = try await Self.build(
+                "bad", at: 0, cluster, script: "echo planted > /cache/p; true > /value", change: Self.addCacheMount)
+            #expect(try await read("honest") == "planted\n")
+            _ = await cluster.nodes[0].builds.revoke(ResultSelection(producer: .identity("unrelated")))
+            #expect(try await read("cached") == "planted\n")
+            _ = await cluster.nodes[0].builds.revoke(ResultSelection(producer: .build("bad")))
+            #expect(try await read("later") == "clean\n")
+        }
+    }
+
     @Test func `a revocation discards a build's results and cache mounts on all nodes`() async throws {
         try await TestCluster.with(2) { cluster in
             let script = "[ -e /cache/value ] || \(Self.random) > /cache/value; cat /cache/value > /value"

@@ -115,6 +115,10 @@ extension ResultSelection {
     init(_ request: Peerbuild_V1_RevokeRequest) throws(BuildError) {
         switch request.producer {
         case .ref(""), .identity(""): throw BuildError("--build and --identity must not be empty")
+        case .identity(let name) where name.hasSuffix("*"):
+            throw BuildError(
+                "--identity: \"\(ClientIdentity.escaped(name))\" would match nothing, because results record whole "
+                    + "names; revoke each identity, or select with --scope and --since")
         case .ref(let reference): self.init(producer: .build(reference))
         case .identity(let name): self.init(producer: .identity(name))
         case nil: self.init()

@@ -217,6 +217,10 @@ actor RemoteCacheImports {
                 table.isValid(current, in: importer.scope), await !hasExpired(current, created)
             else { continue }
             current.markOrigin(importer, at: UnixTime.now(), after: table.revocationGeneration)
+            // A remote cache does not say who wrote it, so it may have been any build that is revoked later.
+            let now: UInt32 = UInt32(clamping: UnixTime.seconds)
+            let made: UInt32 = min(now, UInt32(clamping: (created ?? 0) / 1_000_000_000))
+            current.add(ProducerSet([ProducerSet.Entry(seconds: made...now)]), after: table.revocationGeneration)
             offers[wanted.id] = found
             lineages[wanted.id] = current
             let hasInput = { (edge: LiveEdge) in

@@ -120,6 +120,10 @@ extension SolverShell {
         for (build, client) in owners(of: id) {
             vertices.formUnion(client.access.readVertices.flatMap { lineage(of: $0, for: build) }.map(\.id))
         }
+        // What it copies from a saved image into a mount is revoked with that image.
+        if !step.operation.cacheMounts.isEmpty {
+            step.lineage = Lineage(merging: [step.lineage] + vertices.compactMap { imageOrigins[$0] })
+        }
         var mark = vertices.reduce(AccessMark()) { $0.union(solver.accessMark(of: $1)) }
         var sources: [RemoteSource] = vertices.flatMap { remoteSources[$0] ?? [] }
         for (_, client) in owners(of: id) {

@@ -1,3 +1,4 @@
+internal import CacheMap
 internal import Cluster
 internal import ClusterCache
 internal import Contexts
@@ -53,7 +54,8 @@ struct SourceParts: Sendable {
         contexts = try LocalSources(
             root: stores.root + "/contexts", snapshots: stores.snapshots,
             cluster: .init(replicator: contextReplicator, usesReplicas: settings.cluster.replicatesContexts),
-            integrity: cache.integrity, scopes: settings.scopes)
+            integrity: cache.integrity, scopes: settings.scopes,
+            revocation: { [invalidations = cache.invalidations] in invalidations.table.revocationGeneration(in: $0) })
         exports = PeerExportService(
             runner: ExportRunner(
                 loader: loader, registry: registry, fetcher: cache.fetcher, workDirectory: stores.root + "/exports",

@@ -294,6 +294,7 @@ package struct Executor: Sendable {
         let scope = execution.build.scope
         var lineage = execution.lineage
         lineage.add(execution.secretUse.received)
+        lineage.add(execution.secretUse.receivedProducers, after: execution.revocationGeneration)
         if var run = execution.operation.run(of: key, generation: execution.generation, endedAt: now) {
             run.mountWrites = execution.starts.writes
             lineage[key] = run

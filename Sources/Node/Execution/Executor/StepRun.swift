@@ -1,6 +1,7 @@
 package import CacheMap
 package import ClusterModel
 package import Interfaces
+internal import LLB
 package import Solver
 
 /// An executor's state for one request; what the executor does not change is read from the request.
@@ -45,7 +46,8 @@ package struct StepRun: Sendable {
             generation = max(generation, invalidations.newest(of: key, in: request.build.scope)?.generation ?? 0)
         }
         if request.operation.usesSecrets { lineage.markSecret() }
-        secretUse = SecretUse(inputs: request.sourceMark.union(lineage.accessMark))
+        let producers: ProducerSet = request.operation.cacheMounts.isEmpty ? ProducerSet() : lineage.producers
+        secretUse = SecretUse(inputs: request.sourceMark.union(lineage.accessMark), producers: producers)
     }
 
     /// Returns the context for the operation on a node, without its disk limit and CPU counter.
