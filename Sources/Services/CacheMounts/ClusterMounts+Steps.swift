@@ -68,7 +68,8 @@ extension ClusterMounts: CacheMountProvider {
             for grant in grants {
                 storage.stepEnded(in: grant.branch, text: grant.use.text, sources: grant.use.writes ? sources : nil)
             }
-            change { [now = clock.elapsed] in
+            change { [now = clock.elapsed, time = unixMilliseconds] in
+                $0.propagateProducers(of: context, at: time)
                 $0.secretUses[step] = nil
                 $0.table.handle(.released(step: step), at: now)
             }
@@ -109,6 +110,7 @@ extension ClusterMounts: CacheMountProvider {
             }
             state.secretUses[step] = context.secretUse
             state.propagateMarks()
+            state.propagateProducers(of: context, at: time)
             return (writes, wereSynced)
         }
         for grant in wereSynced { await storage.flushState(of: grant.branch) }

@@ -11,6 +11,8 @@ struct MountHistory: Hashable, Sendable {
     /// Enough for two steps of each of 200 projects.
     private static let usersMax = 600
     private static let buildsMax = 64
+    /// Set in the encoded `time` if `producers` follow at the end.
+    private static let hasProducersBit: UInt64 = 1 << 63
 
     /// For each directory, the number of its last write.
     private var writers = RecentValues(countMax: writersMax)
@@ -23,6 +25,8 @@ struct MountHistory: Hashable, Sendable {
     var longestStepSeconds: UInt32 = 0
     /// The secrets and private sources that the files may derive from.
     var mark = AccessMark()
+    /// The builds that the files may derive from.
+    var producers: ProducerSet = ProducerSet()
     /// The reset after which it began.
     var generation = MountGeneration.Stamp()
 
@@ -60,13 +64,20 @@ extension MountHistory {
         self.time = min(time, UInt64(Int64.max))
         self.mark = mark
         self.generation = generation
+        producers = Self.unknownProducers(until: self.time)
+    }
+
+    /// A history that was stored without its producers may derive from any build up to its last write.
+    private static func unknownProducers(until unixMilliseconds: UInt64) -> ProducerSet {
+        ProducerSet([ProducerSet.Entry(seconds: 0...UInt32(clamping: unixMilliseconds / 1_000))])
     }
 
     func encode(to writer: inout ByteWriter) {
         for values in [writers, users, builds] { values.encode(to: &writer) }
-        for word in [time, generation.number, generation.id] { writer.append(word) }
+        for word in [time | Self.hasProducersBit, generation.number, generation.id] { writer.append(word) }
         writer.append(longestStepSeconds)
         mark.encode(to: &writer)
+        producers.encode(to: &writer)
     }
 
     init(from reader: inout ByteReader) throws(CodecError) {
@@ -74,12 +85,16 @@ extension MountHistory {
         try writers.read(from: &reader)
         try users.read(from: &reader)
         try builds.read(from: &reader)
-        time = try reader.read()
-        // Later times are computed by incrementing this one, which must not overflow.
-        guard time <= UInt64(Int64.max) else { throw .outOfRange(field: "time of a write") }
+        let flaggedTime: UInt64 = try reader.read()
+        time = flaggedTime & ~Self.hasProducersBit
         generation = MountGeneration.Stamp(number: try reader.read(), id: try reader.read())
         longestStepSeconds = try reader.read()
         mark = try AccessMark(from: &reader)
+        if flaggedTime & Self.hasProducersBit != 0 {
+            producers = try ProducerSet(from: &reader)
+        } else if head != nil {
+            producers = Self.unknownProducers(until: time)
+        }
     }
 }
 
