@@ -35,7 +35,8 @@ struct PeerBuildCommand: AsyncParsableCommand {
                 name: "Cluster",
                 subcommands: [
                     InitCommand.self, NodeCommand.self, StatusCommand.self, TopCommand.self, DashboardCommand.self,
-                    DrainCommand.self, CordonCommand.self, UncordonCommand.self, LeaveCommand.self, KeygenCommand.self,
+                    DrainCommand.self, CordonCommand.self, UncordonCommand.self, LeaveCommand.self, ResumeCommand.self,
+                    KeygenCommand.self,
                     KeysCommand.self, CertCommand.self, LoginCommand.self, ContextCommand.self, WhoAmICommand.self,
                 ]),
             CommandGroup(

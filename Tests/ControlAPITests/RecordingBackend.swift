@@ -262,6 +262,7 @@ struct LoneNode: ClusterView {
         if try await revoked.value != identity { try await Promise<Void>().value }
     }
     func waitForRevocations() async -> String? { nil }
+    func waitAfterRestart() async -> String? { nil }
     func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String] {
         revoked.fulfil(identity)
         return []

@@ -48,6 +48,9 @@ package enum AccessRules {
     /// The methods that need only the role `build` from a client with a cache scope, to which they are then limited.
     package static let limitedToScope: Set<String> = ["moby.buildkit.v1.Control/Prune", "peerbuild.v1.Cluster/Prune"]
 
+    /// The methods that hand out cached results or saved images, which may have been revoked whoever the client is.
+    package static let usingResults: Set<String> = [solve, "peerbuild.v1.Images/Push"]
+
     /// The path that exchanges an OIDC token for a certificate.
     package static let loginPath = "/api/v1/login"
     /// The path of all steps of a person's sign-in.

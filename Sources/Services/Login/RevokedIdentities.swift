@@ -13,7 +13,10 @@ package final class RevokedIdentities: NodeComponent {
     /// The least time that a restarted node waits for one of its former peers.
     private static let rejoinTimeout = Duration.seconds(5)
     /// Longer than `rejoinTimeout`, so that only nodes that wait for seeds refuse calls.
-    private static let callTimeout = Duration.seconds(6)
+    static let callTimeout = Duration.seconds(6)
+    /// Longer than gossip takes to declare a member dead, after which a change does not wait for it.
+    private static let confirmationTimeout: Duration = .seconds(30)
+    private static let resendInterval: Duration = .seconds(1)
 
     /// Fulfilled and replaced when the list changes.
     private final class NextChange: Sendable {
@@ -59,6 +62,9 @@ package final class RevokedIdentities: NodeComponent {
         return started.outcome != nil
     }
 
+    /// Gets all revocations of a peer, also those of results; returns false if the call fails.
+    func catchUp(with peer: PeerID) async -> Bool { await map.catchUp(with: peer) }
+
     package var names: [String] { map.table.entries.filter(\.isRevoked).map(\.name).sorted() }
 
     package func revokes(_ name: String) -> Bool { map.table.revokes(name) }
@@ -94,6 +100,13 @@ package final class RevokedIdentities: NodeComponent {
         // Each call of a client is checked without a quorum, so the administrator waits for all members.
         let broadcast = map.broadcast(entries)
         try await map.persist()
-        return await broadcast.unconfirmed()
+        let deadline: ContinuousClock.Instant = .now + Self.confirmationTimeout
+        var unconfirmed: [String] = await broadcast.unconfirmed()
+        // A member that has just crashed still counts as live.
+        while !unconfirmed.isEmpty, .now < deadline {
+            try await Task.sleep(for: Self.resendInterval)
+            unconfirmed = await map.broadcast(entries).unconfirmed()
+        }
+        return unconfirmed
     }
 }

@@ -37,7 +37,9 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
         namespace: String? = nil, slots: Int = 2, root: String? = nil, resolver: String? = nil,
         launcher: [String] = [], more: [String] = [], environment: [String: String] = [:]
     ) throws {
-        self.environment = environment
+        self.environment = ["PEERBUILD_REVOCATION_DIR": "\(workspace.path)/\(name).revocations"].merging(environment) {
+            $1
+        }
         self.name = name
         self.workspace = workspace
         self.root = root ?? workspace.path + "/" + name

@@ -101,6 +101,9 @@ struct AuthorizationInterceptor: ServerInterceptor {
         {
             throw RPCError(code: .unavailable, message: refusal)
         }
+        if AccessRules.usingResults.contains(method), let refusal = await authorizer.cluster.waitAfterRestart() {
+            throw RPCError(code: .unavailable, message: refusal)
+        }
         var (request, role) = (request, AccessRules.role(forMethod: method))
         var target: String?
         if Input.self == HistoryUpdate.self, identity.role >= AccessRules.finalizeHistory {

@@ -29,6 +29,8 @@ package protocol ClusterView: Sendable {
     func waitUntilRevoked(_ identity: String) async throws
     /// Waits briefly until a starting node has the cluster's revocations; returns a client's error if it has not.
     func waitForRevocations() async -> String?
+    /// Like `waitForRevocations`, but only for a node that has restarted and may have missed some.
+    func waitAfterRestart() async -> String?
     /// Revokes or restores a client identity on all members, and returns the live ones that did not confirm it.
     func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String]
     /// Returns the text of a token, which all members accept for that purpose.

@@ -59,7 +59,10 @@ extension Node: ClusterView {
         try await revocations.waitUntilRevoked(identity)
     }
 
+    package func waitAfterRestart() async -> String? { await revocationGate?.refusal() }
+
     package func waitForRevocations() async -> String? {
+        if let refusal = await waitAfterRestart() { return refusal }
         if await revocations.waitUntilCurrent() { return nil }
         return "node \(settings.name) has not reached its cluster yet, so it does not know which clients are revoked; "
             + "try again, or use another node"

@@ -4,12 +4,19 @@ internal import ClusterModel
 internal import Files
 internal import GarbageCollection
 internal import Interfaces
+internal import Login
 package import Telemetry
 
 /// Values for the node's metrics and health probes.
 extension Node {
-    /// Whether the node has seeds, has not reached another node yet, and is within its seed timeout.
-    package var isJoining: Bool { membership.isJoining }
+    /// Whether the node waits for its seeds, or for the revocations that it may have missed.
+    package var isJoining: Bool {
+        if let revocationGate, !revocationGate.isOpen { return true }
+        return membership.isJoining
+    }
+
+    /// The file in the root directory whose creation ends the wait for missed revocations.
+    package static let resumeFile: String = RevocationGate.resumeFile
 
     /// The counters since startup.
     package var meters: MetricCounters { status.counters.meters }

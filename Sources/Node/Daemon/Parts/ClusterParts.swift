@@ -33,6 +33,7 @@ struct ClusterParts: Sendable {
     init(_ settings: NodeConfiguration, logger: Logger) async throws {
         self.settings = settings
         self.logger = logger
+        try FormerRevocationList.refuse(in: settings.root)
         root = try NodeRoot(settings, logger)
         peers = try await PeerNetwork(settings, root: root, jobs: jobs, logger: logger) { [loadRequests] in
             loadRequests.put(())
@@ -43,7 +44,7 @@ struct ClusterParts: Sendable {
         seedTimeout = settings.cluster.join.isEmpty ? nil : settings.cluster.seedTimeout
         revoked = try RevokedIdentities(
             maps: peers.maps, authenticatesClients: settings.api.authenticatesClients,
-            seedTimeout: seedTimeout ?? .zero, remembersPeers: peers.remembersPeers, logger: logger)
+            seedTimeout: seedTimeout ?? .zero, remembersPeers: !peers.remembered.isEmpty, logger: logger)
         logins = LoginService(
             settings.login, policies: settings.scopes, sign: settings.process.signCertificate,
             dialer: cluster,
@@ -51,5 +52,15 @@ struct ClusterParts: Sendable {
         signIns = try SignInService(
             logins, pageURL: settings.http.dashboardURL, authorityPath: settings.api.tlsCA, tokens: peers.tokens,
             maps: peers.maps)
+    }
+
+    /// Returns nil unless the node authenticates clients.
+    func revocationGate(bucket: (any CacheBucket)?) -> RevocationGate? {
+        guard let outside = settings.revocationsOutsideRoot else { return nil }
+        var isBucketRead: (@Sendable () -> Bool)?
+        if let bucket { isBucketRead = { bucket.isUsable } }
+        return RevocationGate(
+            identities: revoked, root: root.path, outside: outside, remembered: peers.remembered, dialer: cluster,
+            isBucketRead: isBucketRead, logger: logger)
     }
 }

@@ -15,6 +15,15 @@ package protocol MapStorage: Sendable {
     func replace(_ map: String, with bytes: @escaping @Sendable () -> [UInt8]) async throws
     /// Names the file in messages.
     func path(of map: String) -> String
+    /// Returns the files of a map that are kept in other places, whose entries count as well.
+    func copies(of map: String) throws -> [(path: String, bytes: [UInt8])]
+    /// Whether a place for this node's copy of a map lacks some of its file, until the next write.
+    func hasStaleCopy(of map: String) -> Bool
+}
+
+extension MapStorage {
+    package func copies(of map: String) throws -> [(path: String, bytes: [UInt8])] { [] }
+    package func hasStaleCopy(of map: String) -> Bool { false }
 }
 
 /// The folder `maps` of a root directory, which the first write creates.

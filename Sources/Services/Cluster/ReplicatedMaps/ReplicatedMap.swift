@@ -93,6 +93,8 @@ protocol AnyStoredReplica: Sendable {
     /// Merges a peer's encoded entries, and returns whether any is news.
     func receive(_ entries: [[UInt8]]) async -> Bool
     func persist() async throws
+    /// Like `persist`, but also writes the copies that are missing or out of date.
+    func persistWithCopies() async throws
     /// Waits until the observer has got the entries that are in the table.
     func waitForObserver() async throws
 }
@@ -163,6 +165,11 @@ final class StoredReplica<Entry: ReplicatedEntry>: AnyStoredReplica {
     /// Cancelling the caller does not cancel one.
     func persist() async throws {
         try await Task { try await writeLock.withLock { try await writeChanges() } }.value
+    }
+
+    func persistWithCopies() async throws {
+        if storage.hasStaleCopy(of: name) { state.withLock { $0.writeFailed() } }
+        try await persist()
     }
 
     private func writeChanges() async throws {

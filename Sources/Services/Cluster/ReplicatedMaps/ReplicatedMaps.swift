@@ -90,12 +90,18 @@ package final class ReplicatedMaps: NodeComponent {
         _ type: Entry.Type, named name: String, isEssential: Bool = false, isBroadcast: Bool = true,
         observer: @escaping ReplicatedMap<Entry>.Observer = { _, _ in }
     ) throws -> ReplicatedMap<Entry> {
-        let read = Replica<Entry>(file: try storage.read(name), appends: !isEssential)
+        var read = Replica<Entry>(file: try storage.read(name), appends: !isEssential)
         if read.wasDamaged {
             let path = storage.path(of: name)
             guard !isEssential else { throw DamagedMapError(path: path) }
             logger.warning(
                 "ignoring incomplete or damaged entries; other nodes send them again", metadata: ["path": "\(path)"])
+        }
+        for (path, bytes) in try storage.copies(of: name) {
+            let copy: Replica<Entry> = Replica(file: bytes, appends: !isEssential)
+            guard !copy.wasDamaged || !isEssential else { throw DamagedMapError(path: path) }
+            let entries: [[UInt8]] = copy.fingerprints(in: Array(UInt8.min...UInt8.max)).compactMap(copy.entry)
+            read.merge(try entries.map { try Entry(decoding: $0) })
         }
         let replica = StoredReplica(
             read, named: name, isEssential: isEssential, isBroadcast: isBroadcast, observer: observer,
@@ -111,12 +117,17 @@ package final class ReplicatedMaps: NodeComponent {
         }
     }
 
+    /// Stores what only a map's file or only one of its copies had.
+    package func start() async {
+        for replica in all { try? await replica.value.persistWithCopies() }
+    }
+
     /// Starts periodic anti-entropy and repeats failed writes, until the task is cancelled.
     package func run() async {
         state.withLock { $0.joinDeadline = clock.elapsed + Self.joinTimeout }
         while (try? await clock.sleep(for: MapReplication.antiEntropyInterval)) != nil {
             handle(.intervalElapsed)
-            for replica in all { try? await replica.value.persist() }
+            for replica in all { try? await replica.value.persistWithCopies() }
         }
     }
 
