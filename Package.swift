@@ -491,7 +491,7 @@ let package = Package(
         tests(
             "LoginTests",
             [
-                "Authorization", "Cluster", "ClusterKeys", "ClusterModel", "Daemon", "Interfaces", "Login",
+                "Authorization", "Cluster", "ClusterKeys", "ClusterModel", "Daemon", "Gossip", "Interfaces", "Login",
                 "NodeFixtures", "Sodium",
             ]),
         // A test target, because it needs `@testable` imports, which a release build does not allow.

@@ -63,6 +63,8 @@ package final class Node: Sendable {
     let logins: LoginService
     let signIns: SignInService
     let revocations: RevokedIdentities
+    /// Nil unless the node authenticates clients.
+    let revocationGate: RevocationGate?
     let bucket: BucketClient?
 
     var selfID: PeerID { root.selfID }
@@ -87,6 +89,7 @@ package final class Node: Sendable {
         let (snapshots, digests, counters) = (stores.snapshots, peers.digests, base.counters)
         let (records, disk, executor, builds) = (stored.records, stored.disk, steps.executor, own.controller)
         let drain = DrainTracker()
+        let revocationGate: RevocationGate? = base.revocationGate(bucket: stored.bucket)
 
         let bucketService = stored.bucket.map {
             BucketService(
@@ -127,6 +130,7 @@ package final class Node: Sendable {
             peers.keys,
             peers.stalls,
             base.revoked,
+            revocationGate,
             base.logins,
             base.signIns,
 
@@ -237,6 +241,7 @@ package final class Node: Sendable {
         logins = base.logins
         signIns = base.signIns
         revocations = base.revoked
+        self.revocationGate = revocationGate
         self.cache = cache
         self.activities = activities
         bucket = stored.bucket

@@ -28,8 +28,8 @@ struct PeerNetwork: Sendable {
     let address: PeerAddress
     /// The port on which the node listens for peers.
     let boundPort: UInt16
-    /// Whether the node had peers before it started.
-    let remembersPeers: Bool
+    /// The peers that the node had before it started.
+    let remembered: [MemberSnapshot]
     /// The addresses of this machine that were announced at startup.
     let announcedAddresses: [String]
     /// The gossip protocol period.
@@ -68,8 +68,7 @@ struct PeerNetwork: Sendable {
             omittedAddresses: PortBlocker.listenerLabel(
                 settings, boundPort: boundPort, advertised: advertised, addresses: announcedAddresses
             ).write(to: &metadata), logger)
-        let remembered = snapshotFile.load()
-        remembersPeers = !remembered.isEmpty
+        remembered = snapshotFile.load()
         let membership = try Membership(
             configuration: gossip, id: root.selfID, bootID: root.bootID, metadata: metadata,
             remembered: remembered, random: SplitMix64(seed: settings.process.randomSeed), now: .zero)
@@ -84,7 +83,7 @@ struct PeerNetwork: Sendable {
         }
         stalls = StallMonitor(cluster: cluster, links: links, jobs: jobs, logger: logger)
         maps = ReplicatedMaps(
-            storage: MapDirectory(root: root.path), dialer: cluster, bootID: root.bootID,
+            storage: settings.mapStorage, dialer: cluster, bootID: root.bootID,
             expectsPeers: !remembered.isEmpty || !settings.cluster.join.isEmpty, seed: settings.process.randomSeed,
             jobs: jobs, logger: logger)
 

@@ -22,6 +22,7 @@ package import Worker
 package struct NodeConfiguration: Sendable {
     package var name = "node"
     package var root = "/var/lib/peerbuild"
+    package var revocationDirectory: String = "/var/lib/peerbuild-revocations"
     package var provenanceDirectory: String?
     package var log = Log()
     package var api = API()
@@ -78,6 +79,10 @@ package struct NodeConfiguration: Sendable {
             \.root, .string("path", "an absolute path") { $0.first == "/" }, .flag("root"), key: "root",
             help: "Root directory of the node's state",
             default: "/var/lib/peerbuild, or ~/.local/share/peerbuild for a rootless node"),
+        Setting(
+            \.revocationDirectory, .string("path", "an absolute path") { $0.first == "/" }, .flag("revocation-dir"),
+            key: "revocation-dir", help: "Directory outside --root for a copy of the revocations, with --tlscacert",
+            default: "/var/lib/peerbuild-revocations, or ~/.local/state/peerbuild-revocations for a rootless node"),
         Setting(
             \.provenanceDirectory, .optional(.path), .variable("PEERBUILD_PROVENANCE_ENV_DIR"),
             key: "provenanceEnvDir", help: "Directory of JSON files whose fields are added to every provenance"),
