@@ -205,7 +205,8 @@ import Testing
     @Test func `slips in rules and in revoked names are noticed`() {
         var slipped = rule(.github, ["repository_id": "acme/shop", "tags": "v*"], scope: "shop/{brnach}")
         slipped.issuer.url += "/"
-        #expect(slipped.doubts.count == 4)
+        #expect(slipped.doubts.count == 2)
+        #expect(slipped.impossibleConditions.count == 2)
         #expect(rule(.github, ["repository_id": "1", "tag": "v*"]).doubts == [] && generic().doubts == [])
         let slips = ["acme/shop#pr-9", "shop/main/pr-9", "github:acme/shop#9", "github:acme/shop/pr-9", "acme/shop"]
         #expect(slips.filter(RevokedIdentity.isMistakenLogin) == slips)

@@ -7,13 +7,20 @@ import Testing
     private func person(
         groups: String, rules: [(group: String, role: Role, scope: String)], revoked: String = ""
     ) throws -> Person {
+        try person(claims: #""groups":[\#(groups)]"#, rules: rules, revoked: revoked)
+    }
+
+    /// The rule for the group `tenant` needs the claim `tid` instead.
+    private func person(
+        claims members: String, rules: [(group: String, role: Role, scope: String)], revoked: String = ""
+    ) throws -> Person {
         var settings = LoginSettings()
         settings.issuer = "i"
         settings.rules = rules.map { group, role, scope in
             var rule = LoginRule()
             rule.provider = .oidc
             rule.issuer.url = group == "elsewhere" ? "another" : "i"
-            rule.owner = ["groups": group]
+            rule.owner = [group == "tenant" ? "tid" : "groups": group]
             rule.name = group + "/{sub}"
             rule.role = role
             rule.scope = scope
@@ -21,7 +28,7 @@ import Testing
             return rule
         }
         var claims = TokenClaims(issuer: "i", subject: "ann")
-        try claims.add(userInfo: Array(#"{"sub":"ann","groups":[\#(groups)]}"#.utf8))
+        try claims.add(userInfo: Array(#"{"sub":"ann",\#(members)}"#.utf8))
         return try Person(claims, settings: settings, policies: ScopePolicies()) { $0 == revoked }
     }
 
@@ -29,6 +36,41 @@ import Testing
         let ann = try person(
             groups: #""shop","contractors""#, rules: [("contractors", .build, "shop"), ("shop", .build, "shop")])
         #expect(ann.grants.map(\.scope) == ["shop/run-untrusted"])
+    }
+
+    @Test(arguments: [#""_claim_names":{"groups":"src1"}"#, #""hasgroups":true"#])
+    func `withheld groups do not lead past a rule that confines`(marker: String) throws {
+        let claims: String = #""tid":"tenant","# + marker
+        #expect(throws: LoginError.self) {
+            try person(claims: claims, rules: [("contractors", .build, "shop"), ("tenant", .build, "shop")])
+        }
+        #expect(throws: LoginError.self) {
+            try person(claims: claims, rules: [("interns", .build, "shop/run-{sub}"), ("tenant", .build, "shop")])
+        }
+        let ann: Person = try person(claims: claims, rules: [("bank", .build, "bank"), ("tenant", .build, "shop")])
+        #expect(ann.grants.map(\.scope) == ["shop"])
+    }
+
+    @Test(arguments: [
+        (#""_claim_names":{"org":"s"}"#, true), (#""org.team":"a","org":{"team":"b"}"#, true),
+        (#""_claim_names":{"org":"s"},"org":{"team":"b"}"#, false), (#""_claim_names":{"other":"s"}"#, false),
+    ])
+    func `a job's rule is not skipped for a claim whose value is unknown`(members: String, isRefused: Bool) throws {
+        var rule: LoginRule = LoginRule()
+        rule.provider = .oidc
+        rule.owner = ["org.team": "a"]
+        let token: TokenClaims = try TokenClaims(
+            header: Array(#"{"alg":"RS256"}"#.utf8), payload: Array(#"{"iss":"i","exp":1,"sub":"a",\#(members)}"#.utf8))
+        let isAccepted: Bool = (try? rule.requireClaims(in: token)) != nil
+        #expect(isAccepted == !isRefused)
+    }
+
+    @Test func `a person who has gained a scope is not within the earlier sign-in`() throws {
+        let rules: [(String, Role, String)] = [("shop", .build, "shop"), ("bank", .build, "bank")]
+        let narrow: Person = try person(groups: #""shop""#, rules: rules)
+        let wide: Person = try person(groups: #""shop","bank""#, rules: rules)
+        #expect(narrow.isWithin(wide))
+        #expect(!wide.isWithin(narrow))
     }
 
     @Test func `a revoked person who leaves a group does not return under another rule's name`() throws {

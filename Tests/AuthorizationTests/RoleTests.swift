@@ -12,7 +12,7 @@ import Testing
         var mapping = RoleMapping()
         mapping.admin = try ["OU=ops", "DNS=*.ops.example"].map { try #require(CertificatePattern($0)) }
         mapping.read = try ["O=corp", "URI=spiffe://corp/*/monitor"].map { try #require(CertificatePattern($0)) }
-        mapping.defaultRole = fallback
+        mapping.explicitDefaultRole = fallback
         return mapping.identity(
             of: ClientCertificate(fields: fields, expiry: 100, isFromClusterCA: isOwn, hasServerKey: isServer))
     }
@@ -85,6 +85,45 @@ import Testing
 
     @Test func `malformed patterns are rejected`() {
         for text in ["", "CN", "CN=", "=a", "cn=a", "L=Paris"] { #expect(CertificatePattern(text) == nil) }
+    }
+
+    @Test(arguments: [
+        "CN=viewer, OU=shop", "CN=viewer,ou=shop", "CN=viewer/O=corp", "OU=shop,bank:OU=bank", "CN=a + UID = 7",
+        "OU= shop", "OU=shop ", "OU=shop,", "CN=\"viewer\"", "CN=a\tb", "DNS=a.example,b.example", "DNS=a.example:443",
+        "EMAIL=alice", "EMAIL=a@example.com,b@example.com", "URI=example.com/shop", "URI=spiffe://a, spiffe://b",
+    ])
+    func `a pattern that no certificate can match is rejected`(text: String) {
+        #expect(CertificatePattern(text) == nil)
+    }
+
+    @Test(arguments: ["O=Acme, Inc.", "CN=O'Brien", "CN=ratio=1", "URI=peerbuild:client?role=build&scope=a", "EMAIL=*"])
+    func `a pattern may have punctuation`(text: String) { #expect(CertificatePattern(text) != nil) }
+
+    private func external(_ fields: Fields) -> ClientCertificate {
+        ClientCertificate(fields: fields, expiry: 100, isFromClusterCA: false, hasServerKey: false)
+    }
+
+    @Test func `a mistyped role pattern gives no access instead of the role build`() throws {
+        let client: ClientCertificate = external([.commonName: ["viewer"]])
+        let expected: [(WritableKeyPath<RoleMapping, [CertificatePattern]>, Role)] = [
+            (\.read, .noAccess), (\.metrics, .noAccess), (\.build, .noAccess), (\.admin, .build),
+        ]
+        for (patterns, role) in expected {
+            var mapping: RoleMapping = RoleMapping()
+            mapping[keyPath: patterns] = [try #require(CertificatePattern("CN=veiwer"))]
+            #expect(mapping.identity(of: client).role == role)
+        }
+    }
+
+    @Test func `a mistyped scope rule gives no access instead of the root scope`() throws {
+        var mapping: RoleMapping = RoleMapping()
+        mapping.admin = [try #require(CertificatePattern("OU=ops"))]
+        mapping.scopes = try ["shop:OU=shpo", "/:OU=base"].map { try #require(ScopeRule($0)) }
+        let clients: [ClientIdentity] = ["shop", "base", "ops"].map {
+            mapping.identity(of: external([.organizationalUnit: [$0]]))
+        }
+        #expect(clients.map(\.role) == [.noAccess, .build, .admin])
+        #expect(clients.map(\.lacksScopeRule) == [true, false, false])
     }
 
     @Test func `a name cannot forge a line or a field of the log`() {

@@ -67,7 +67,7 @@ package struct AssignedScopes: Sendable {
     }
 
     /// Whether the names differ only in case, in one character, or in the order of two neighbours.
-    private static func isNearMiss(_ name: String, of known: String) -> Bool {
+    package static func isNearMiss(_ name: String, of known: String) -> Bool {
         var (left, right) = (name.lowercased()[...], known.lowercased()[...])
         while !left.isEmpty, left.first == right.first {
             left = left.dropFirst()

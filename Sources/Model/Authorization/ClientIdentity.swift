@@ -19,6 +19,8 @@ package struct ClientIdentity: Sendable, Hashable {
     package var unknownParameters: String?
     /// The scope of its certificate, if that is outside the scope that the node's rules give it.
     package var conflictingScope: CacheScope?
+    /// Whether the node gives scopes by rules, and none matches its certificate.
+    package var lacksScopeRule: Bool = false
 
     package init(name: String, role: Role, scope: CacheScope = .root, expiry: Int = .max) {
         self.name = name
@@ -63,6 +65,11 @@ package struct ClientIdentity: Sendable, Hashable {
         if let conflictingScope {
             return "\(denied) has a certificate for the scope \(conflictingScope), but roles.scopes of the node's "
                 + "configuration limits it to \(scope); use a certificate for that scope or one below it"
+        }
+        if lacksScopeRule {
+            return
+                "\(denied) has a certificate that no rule in roles.scopes of the node's configuration matches; ask an "
+                + "administrator for a rule, such as \"/:CN=\(Self.escaped(name))\" for the root scope"
         }
         guard role >= needed else {
             return "\(denied) has the role \(role.rawValue), but \(Self.escaped(method)) needs the role "

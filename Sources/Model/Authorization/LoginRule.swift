@@ -24,7 +24,33 @@ package struct LoginSettings: Sendable, Hashable {
     package init() {}
 
     /// The rules for the people of `issuer`.
-    package var signInRules: [LoginRule] { rules.filter { $0.provider == .oidc && $0.issuer.url == issuer } }
+    package var signInRules: [LoginRule] { rules.filter(isForSignIn) }
+
+    private func isForSignIn(_ rule: LoginRule) -> Bool { rule.provider == .oidc && rule.issuer.url == issuer }
+
+    /// The rules that cannot apply, so that their jobs would get what another rule gives.
+    package var problems: [String] {
+        rules.enumerated().flatMap { index, rule -> [String] in
+            var found: [String] = rule.impossibleConditions.map { $0 + ", so it matches no token; correct it" }
+            // Providers add claims, so this is no error where a mistake admits nobody.
+            if rules.dropFirst(index + 1).contains(where: { $0.issuer.url == rule.issuer.url }) {
+                found += rule.doubts.map {
+                    $0 + ", so a later rule would apply in its place; correct it, or put it last"
+                }
+            }
+            for (number, earlier) in zip(1..., rules.prefix(index)) {
+                if earlier.issuer.url != rule.issuer.url, earlier.bareIssuer == rule.bareIssuer {
+                    found.append("spells its issuer differently from rule \(number); use the tokens' iss claim in both")
+                }
+                // A person gets what all rules give.
+                if !isForSignIn(rule), earlier.matchesAll(of: rule) {
+                    found.append(
+                        "never applies, because rule \(number) matches all its tokens; put it before that rule")
+                }
+            }
+            return found.map { "login.rule number \(index + 1) \($0)" }
+        }
+    }
 }
 
 /// A `[[login.rule]]` table, which maps the claims of an issuer's tokens to a role and a scope.
@@ -170,17 +196,76 @@ package struct LoginRule: Sendable, Hashable {
         return found.filter { $0.distance == nearest }.prefix(3).map(\.text).joined(separator: "; ")
     }
 
-    /// The parts of a valid rule that probably match no token, worded to follow its name.
+    /// Throws if the rule might match a token, but needs a claim that the token withholds.
+    ///
+    /// To take that for a mismatch would let a later, wider rule apply.
+    package func requireClaims(in token: TokenClaims) throws(LoginError) {
+        guard let job = provider?.job(token.values) else { return }
+        let unmet: [String] = conditions.filter { !meets($0, job, token.arrays) }.map(\.key)
+        let lacking: [String] = unmet + substitutedClaims.filter { job.claims[$0] == nil }
+        guard let claim = lacking.min(), lacking.allSatisfy(token.withholds) else { return }
+        throw .denied(
+            "the provider has not sent the value of the claim \(claim), for example because it is too long, so the node "
+                + "cannot tell whether the login.rule for the scope \(scope) applies; have the provider send only the "
+                + "values that the rules use, or base that rule on another claim, such as roles")
+    }
+
+    /// Whether it gives an untrusted scope, whatever the values of the claims.
+    func confines(in policies: ScopePolicies) -> Bool {
+        if isUntrusted == true { return true }
+        let names: [String] = scopeNames(substituting: { _ in "x" }) ?? []
+        return CacheScope(names.joined(separator: "/")).map(policies.isUntrusted) ?? false
+    }
+
+    fileprivate var bareIssuer: String {
+        (issuer.url.hasSuffix("/") ? String(issuer.url.dropLast()) : issuer.url).lowercased()
+    }
+
+    /// Whether it matches every token that another rule matches.
+    fileprivate func matchesAll(of other: LoginRule) -> Bool {
+        guard provider == other.provider, issuer == other.issuer else { return false }
+        let present: Set<String> = Set(other.substitutedClaims + other.conditions.map(\.key))
+        return substitutedClaims.allSatisfy(present.contains)
+            && conditions.allSatisfy { own in
+                other.conditions.contains { $0.key == own.key && matchesWildcard(own.value, $0.value) }
+            }
+    }
+
+    /// The parts of a rule that no token meets, worded to follow its name.
+    package var impossibleConditions: [String] {
+        var found: [String] = conditions.filter { condition in
+            [condition.key, condition.value].flatMap { [$0.first, $0.last] }.contains(" ")
+        }.map { "has a space around its claim \($0.key) or the value" }.sorted()
+        guard provider == .github || provider == .gitlab else { return found }
+        for (claim, value) in claims.sorted(by: { $0.key < $1.key }) {
+            let isExact: Bool = !value.hasSuffix("*")
+            if claim.hasSuffix("_id"), provider?.mayHave(claim: claim) ?? false,
+                !value.allSatisfy({ $0.isNumber || $0 == "*" })
+            {
+                found.append("has a \(claim) that is not a number")
+            }
+            if claim == "branch" || claim == "tag", value.hasPrefix("refs/") {
+                found.append("has a \(claim) that starts with refs/, unlike a name")
+            }
+            if provider == .github, claim == "ref", isExact, !value.hasPrefix("refs/") {
+                found.append("has a ref that does not start with refs/")
+            }
+            if claim == "repository" || claim == "project_path", isExact, !value.contains("/") {
+                found.append("has a \(claim) without its owner")
+            }
+        }
+        if Set(substitutedClaims).union(claims.keys).isSuperset(of: ["branch", "tag"]) {
+            found.append("needs both a branch and a tag")
+        }
+        if issuer.url.hasSuffix("/") { found.append("has an issuer that ends in /, unlike that of its tokens") }
+        return found
+    }
+
+    /// The claims of a valid rule that its provider is not known to send, worded to follow its name.
     package var doubts: [String] {
         guard let provider else { return [] }
         let unknown = Set(claims.keys).union(substitutedClaims).filter { !provider.mayHave(claim: $0) }
-        let ids = claims.filter { claim, value in
-            provider != .oidc && claim.hasSuffix("_id") && !value.allSatisfy { $0.isNumber || $0 == "*" }
-        }
-        let hasSlash = issuer.url.hasSuffix("/") && (provider == .github || provider == .gitlab)
         return unknown.sorted().map { "uses \($0), which is not a known claim of \(provider.rawValue)" }
-            + ids.keys.sorted().map { "has a \($0) that is not a number" }
-            + (hasSlash ? ["has an issuer that ends in /, unlike that of its tokens"] : [])
     }
 
     private static func isChild(_ name: String) -> Bool { childPrefixes.contains(where: name.hasPrefix) }

@@ -25,6 +25,8 @@ package struct Person: Sendable, Hashable, Codable {
     ) throws(LoginError) {
         var identities: [ClientIdentity] = []
         for rule in settings.signInRules {
+            // Any other rule only adds to what the person gets.
+            if rule.confines(in: policies) { try rule.requireClaims(in: claims) }
             guard let identity = try rule.identity(for: claims.values, arrays: claims.arrays, policies: policies)
             else { continue }
             if identity.role >= .read { identities.append(identity) }
@@ -46,6 +48,11 @@ package struct Person: Sendable, Hashable, Codable {
         guard visibleScopes.reduce(0, { $0 + $1.path.utf8.count + 1 }) <= Self.scopeBytesMax else {
             throw .denied("the scopes of \(name) have more than \(Self.scopeBytesMax) bytes; use a common parent scope")
         }
+    }
+
+    /// Whether it has the same name as an earlier sign-in, and no role or scope which that lacked.
+    package func isWithin(_ earlier: Person) -> Bool {
+        name == earlier.name && Set(grants).isSubset(of: earlier.grants)
     }
 
     private var identities: [ClientIdentity] {

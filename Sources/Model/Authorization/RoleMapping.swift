@@ -6,12 +6,19 @@ package struct RoleMapping: Sendable, Hashable {
     package var build: [CertificatePattern] = []
     package var read: [CertificatePattern] = []
     package var metrics: [CertificatePattern] = []
-    /// The role of a certificate that no pattern matches.
-    package var defaultRole = Role.build
-    /// The first rule that matches applies; without one, a certificate has the root scope.
+    /// The role of a certificate that no pattern matches; nil if it is not set.
+    package var explicitDefaultRole: Role?
+    /// The first rule that matches applies; a certificate has the root scope by default only if there is no rule.
     package var scopes: [ScopeRule] = []
 
     package init() {}
+
+    /// The role of a certificate that no pattern matches.
+    ///
+    /// Beside patterns that say who may build or who may not, `build` would be the reward for mistyping one.
+    package var defaultRole: Role {
+        explicitDefaultRole ?? (build.isEmpty && read.isEmpty && metrics.isEmpty ? .build : .noAccess)
+    }
 
     package func identity(of certificate: ClientCertificate) -> ClientIdentity {
         let names = [ClientCertificate.Field.commonName, .uri, .dns, .email].flatMap { certificate.fields[$0] ?? [] }
@@ -27,9 +34,14 @@ package struct RoleMapping: Sendable, Hashable {
             identity.role = min(mappedRole(of: certificate), embedded ?? .admin)
             if certificate.hasServerKey { identity.role = min(identity.role, defaultRole) }
             // Likewise, an embedded scope can only narrow the mapped one.
-            if let mapped = scopes.first(where: { $0.pattern.matches(certificate) })?.scope,
-                !mapped.contains(identity.scope)
-            {
+            let mapped: CacheScope? = scopes.first { $0.pattern.matches(certificate) }?.scope
+            // Administrators manage all scopes, and the role metrics sees none.
+            let needsScope: Bool = !scopes.isEmpty && (identity.role == .read || identity.role == .build)
+            if needsScope, mapped == nil, identity.scope.isRoot {
+                identity.role = .noAccess
+                identity.lacksScopeRule = true
+            }
+            if let mapped, !mapped.contains(identity.scope) {
                 if !identity.scope.contains(mapped) { identity.conflictingScope = identity.scope }
                 identity.scope = mapped
             }

@@ -30,8 +30,22 @@ package struct ScopePolicy: Sendable, Hashable {
     package var savedImageTTL: Duration?
     /// Whether it runs the code of strangers; nil leaves that to its name.
     package var isUntrusted: Bool?
+    /// Whether clients get its scopes in a way that this node's rules do not show.
+    package var isAssignedElsewhere: Bool = false
 
     package init() {}
+
+    /// Whether builds could do more if the table did not apply.
+    package var restricts: Bool {
+        var rest: ScopePolicy = self
+        rest.sharesSecretResults = false
+        rest.sharesSavedImages = false
+        rest.usesNodeCredentials = false
+        rest.isAssignedElsewhere = false
+        if rest.isUntrusted == false { rest.isUntrusted = nil }
+        if rest.egress.allowsLoopback == true { rest.egress.allowsLoopback = nil }
+        return rest != ScopePolicy()
+    }
 }
 
 /// A pattern for scopes of one depth, such as `shop/main/pr-*`.

@@ -17,6 +17,8 @@ package struct TokenClaims: Sendable {
     package private(set) var values: [String: String] = [:]
     /// The claims that are arrays, with their elements of those types.
     package private(set) var arrays: [String: [String]] = [:]
+    /// The names that two claims have.
+    private var ambiguous: Set<String> = []
     package let audiences: [String]
     private let expiry: Int64
     private let start: Int64
@@ -70,9 +72,21 @@ package struct TokenClaims: Sendable {
             guard !known.contains(claim.name) else { continue }
             // A name that two claims have, such as "a.b" and b in a, has no value.
             let isFirst = seen.insert(claim.name).inserted
+            if !isFirst { ambiguous.insert(claim.name) }
             values[claim.name] = isFirst ? Self.text(of: claim.value) : nil
             arrays[claim.name] = isFirst ? claim.value.elements?.compactMap(Self.text) : nil
         }
+    }
+
+    /// Whether the subject has a claim whose value this token does not tell.
+    ///
+    /// An issuer can refer to another source for it (OpenID Connect Core §5.6.2), as Entra ID does for the groups of
+    /// whoever has more than 200. In some tokens, it only says `hasgroups`.
+    func withholds(_ claim: String) -> Bool {
+        guard values[claim] == nil, arrays[claim] == nil else { return false }
+        let outermost: Substring = claim.prefix { $0 != "." }
+        let isElsewhere: Bool = values["_claim_names." + claim] != nil || values["_claim_names." + outermost] != nil
+        return isElsewhere || ambiguous.contains(claim) || claim == "groups" && values["hasgroups"] == "true"
     }
 
     private static func text(of value: JSONValue) -> String? {

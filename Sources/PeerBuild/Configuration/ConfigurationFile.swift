@@ -22,6 +22,13 @@ struct ConfigurationFile {
             ([setting.key] + setting.aliases).map { (KeyLines.path(of: $0[...]), setting) }
         })
 
+    /// The tables and keys that restrict clients or builds, and whose names buildkitd does not use for anything else.
+    private static let restrictions: [String] =
+        NodeConfiguration.scopeSettings.map(\.key) + [
+            "scope", "roles", "login", "cluster", "steps", "frontend", "untrusted-nodes", "default-role",
+            "allowedRepositories", "no-new-privileges", "networkMode", "proxyNetwork",
+        ]
+
     private let path: String
     private let lines: KeyLines
     private let root: TOMLTable
@@ -115,7 +122,7 @@ struct ConfigurationFile {
     }
 
     private mutating func set(_ setting: NodeSetting, _ value: Value, _ key: [String]) {
-        guard var texts = texts(value, key) else { return }
+        guard var texts = texts(value, key), hasShape(value, of: setting.syntax, key) else { return }
         if Self.belongsToBuildkitd(key) {
             let translated = BuildkitdKeys.translate(texts, of: setting)
             texts = translated.texts
@@ -195,8 +202,19 @@ struct ConfigurationFile {
         guard let setting = known.first(where: { ([$0.key] + $0.aliases).contains(key[key.count - 1]) }) else {
             return reportUnknown(key)
         }
-        guard let texts = texts(value, key) else { return }
-        problems += setting.apply(BuildkitdKeys.normalize(texts, setting.syntax), to: &root, origin: origin(key))
+        guard var texts = texts(value, key), hasShape(value, of: setting.syntax, key) else { return }
+        // For buildkitd, a size of zero or a negative duration is no limit.
+        if Self.belongsToBuildkitd(key) { texts = BuildkitdKeys.normalize(texts, setting.syntax) }
+        problems += setting.apply(texts, to: &root, origin: origin(key))
+    }
+
+    /// Reports several values, or none, for a key of PeerBuild that takes one; all but the last would be ignored.
+    private mutating func hasShape(_ value: Value, of syntax: SettingSyntax, _ key: [String]) -> Bool {
+        guard !syntax.isList, !Self.belongsToBuildkitd(key), value.array != nil || value.table != nil else {
+            return true
+        }
+        problems.append("\(origin(key)) must be \(syntax.expected), and not an array or a table")
+        return false
     }
 
     // MARK: Unsupported keys
@@ -211,10 +229,30 @@ struct ConfigurationFile {
     private mutating func reportUnknown(_ key: [String]) {
         guard Self.belongsToBuildkitd(key) else { return problems.append("\(origin(key)) is not a known key") }
         guard let name = key.last, BuildkitdKeys.unsupported.contains(name) || name == "containerd" else {
-            return values.warnings.append("\(origin(key)) is not a known key and is ignored")
+            guard resemblesRestriction(key) else {
+                return values.warnings.append("\(origin(key)) is not a known key and is ignored")
+            }
+            return problems.append(
+                "\(origin(key)) is not a known key, and looks like a restriction that would not apply; correct its "
+                    + "spelling or its table, or remove it")
         }
         let isDefault = name == "snapshotter" && ["auto", "overlayfs"].contains(lookUp(key)?.string)
         if isSet(key), !isDefault { values.warnings.append("\(origin(key)) has no effect in PeerBuild") }
+    }
+
+    /// Whether an unknown key, or one in its table, is a restriction that is misspelled or in the wrong table.
+    private func resemblesRestriction(_ key: [String]) -> Bool {
+        // Without `ca`, for example, a node admits every client.
+        if key.count > 1, key[0] == "frontend" || key.starts(with: ["grpc", "tls"]) { return true }
+        func bare(_ name: String) -> String { name.filter { $0 != "-" && $0 != "_" } }
+        var pending: [(String, Value?)] = [(key[key.count - 1], lookUp(key))]
+        while let (name, value) = pending.popLast() {
+            if Self.restrictions.contains(where: { AssignedScopes.isNearMiss(bare(name), of: bare($0)) }) {
+                return true
+            }
+            pending += value?.table.map(Self.pairs)?.map { ($0.0, Optional($0.1)) } ?? []
+        }
+        return false
     }
 
     private mutating func rejectUnsupportedProtections() {

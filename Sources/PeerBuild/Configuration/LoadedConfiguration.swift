@@ -36,6 +36,7 @@ struct LoadedConfiguration {
         var defaults = SettingValues()
         defaults.set(\.name, [hostName], origin: nil)
         defaults.set(\.root, [Self.defaultRoot], origin: nil)
+        defaults.set(\.revocationDirectory, [UserDirectories.revocations].compactMap(\.self), origin: nil)
         defaults.set(\.api.addresses, [Self.defaultSocket], origin: nil)
         defaults.set(\.worker.slots, ["\(min(CPULimit.count, NodeConfiguration.slotsRange.upperBound))"], origin: nil)
         if given[\.cluster.keyFile] != nil {
@@ -58,6 +59,7 @@ struct LoadedConfiguration {
         checkCluster()
         checkCacheLimits()
         checkClientAccess()
+        problems += configuration.restrictionProblems
         guard problems.isEmpty else { throw ConfigurationError(problems: problems, isUsage: true) }
     }
 
@@ -155,6 +157,7 @@ extension NodeConfiguration {
             throw ConfigurationError(problems: ["login.client-secret-file: \(path) cannot be read; check the path"])
         }
         result.process.trustsExternalCA = api.tlsCA.map(CertificateAuthority.hasExternal) ?? false
+        if let problem = result.externalAuthorityProblem { throw ConfigurationError(problems: [problem]) }
         result.process.treeSender = FSUtilTreeSender()
         result.process.version = VersionCommand.versionWithCommit
         result.process.startSeconds = UInt32(clamping: Int(Date().timeIntervalSince1970))

@@ -189,9 +189,11 @@ package final class LoginService: NodeComponent {
             guard verified[rule.issuer] == true else {
                 // A later rule must not apply only because the keys of this one are missing.
                 if let failure, try rule.identity(for: token.values, arrays: token.arrays) != nil { throw failure }
+                if failure != nil { try rule.requireClaims(in: token) }
                 continue
             }
             for claim in Self.auditedClaims { details[claim] = token.values[claim].map(ClientIdentity.escaped) }
+            try rule.requireClaims(in: token)
             if let identity = try rule.identity(for: token.values, arrays: token.arrays, policies: policies) {
                 return identity
             }

@@ -289,9 +289,11 @@ package final class SignInService: NodeComponent {
         else { throw .denied("the login is not one of this cluster's provider; run `peerbuild login` again") }
         let confirmed = try await provider.refresh(token, subject: login.subject)
         let person = try self.person(confirmed.claims)
-        // With fewer claims, another rule could give a name that a revocation does not cover.
-        guard confirmed.hasIDToken || person.name == login.person.name else {
-            throw .denied("the provider has not confirmed the name \(login.person.name); run `peerbuild login` again")
+        // With fewer claims, another rule could give a wider scope, or a name that a revocation does not cover.
+        guard confirmed.hasIDToken || person.isWithin(login.person) else {
+            throw .denied(
+                "the provider has not confirmed the name \(login.person.name) with its scopes; run `peerbuild login` again"
+            )
         }
         login.person = person
         login.refreshToken = confirmed.refreshToken

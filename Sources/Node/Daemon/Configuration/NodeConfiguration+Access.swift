@@ -19,8 +19,9 @@ extension NodeConfiguration {
             \.roles.metrics, .list(.certificatePattern), .flag("role-metrics"), key: "roles.metrics",
             help: "Give the metrics role to certificates of an external CA that match this pattern"),
         Setting(
-            \.roles.defaultRole, .defaultRole, .flag("default-role"), key: "roles.default",
-            help: "Role of certificates of an external CA that match no pattern: build, read, metrics or none"),
+            \.roles.explicitDefaultRole, .optional(.defaultRole), .flag("default-role"), key: "roles.default",
+            help: "Role of certificates of an external CA that match no pattern: build, read, metrics or none",
+            default: "build, or none if there is a pattern for build, read or metrics"),
         Setting(
             \.roles.scopes, .list(.scopeRule), .flag("role-scope"), key: "roles.scopes",
             help: "Give a cache scope to certificates of an external CA that match a pattern, as in shop/main:OU=shop"),
@@ -155,5 +156,8 @@ extension NodeConfiguration {
         Setting(
             \.sharesSavedImages, .boolean, .file, key: "share-saved-images",
             help: "Let child scopes pull the scope's saved images and build on them"),
+        Setting(
+            \.isAssignedElsewhere, .boolean, .file, key: "assigned-elsewhere",
+            help: "Accept the table although no rule of this node gives the scope, as with `cert issue --scope`"),
     ]
 }

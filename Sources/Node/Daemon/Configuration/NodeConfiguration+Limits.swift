@@ -17,6 +17,7 @@ extension NodeConfiguration {
         var own = ScopePolicy()
         var combined: Set<AnyKeyPath> = [
             \ScopePolicy.isUntrusted, \ScopePolicy.sharesSecretResults, \ScopePolicy.sharesSavedImages,
+            \ScopePolicy.isAssignedElsewhere,
         ]
         func set<Value>(_ key: WritableKeyPath<ScopePolicy, Value>, _ value: Value) {
             own[keyPath: key] = value

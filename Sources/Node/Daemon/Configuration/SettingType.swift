@@ -214,12 +214,16 @@ extension SettingType<String> {
 
 extension SettingType<CertificatePattern> {
     static var certificatePattern: Self {
-        .scalar("pattern", "FIELD=PATTERN with the field CN, O, OU, DNS, URI or EMAIL") { CertificatePattern($0) }
+        .scalar("pattern", "one FIELD=PATTERN that a value of CN, O, OU, DNS, URI or EMAIL can match") {
+            CertificatePattern($0)
+        }
     }
 }
 
 extension SettingType<ScopeRule> {
-    static var scopeRule: Self { .scalar("rule", "SCOPE:FIELD=PATTERN, such as shop/main:OU=shop") { ScopeRule($0) } }
+    static var scopeRule: Self {
+        .scalar("rule", "one SCOPE:FIELD=PATTERN, such as shop/main:OU=shop") { ScopeRule($0) }
+    }
 }
 
 extension SettingType<CacheScope> {
@@ -308,7 +312,11 @@ extension SettingType<BuildPriority> {
 
 extension SettingType<String> {
     static var labelConstraint: Self {
-        .string("constraint", "KEY=VALUE or KEY!=VALUE") { LabelConstraint(flag: $0) != nil }
+        .string("constraint", "one KEY=VALUE or KEY!=VALUE, without spaces") { text in
+            // Every node meets `pool != a` and `pool!=a,pool!=b`, since none has such a label.
+            guard let constraint = LabelConstraint(flag: text), !constraint.value.contains("=") else { return false }
+            return !text.contains { $0.isWhitespace || ",\"'".contains($0) }
+        }
     }
 }
 
