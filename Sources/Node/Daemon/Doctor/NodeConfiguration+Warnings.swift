@@ -53,7 +53,6 @@ extension NodeConfiguration {
     /// The ways in which clients get around scopes.
     private func accessWarnings(admitsStrangers: Bool) -> [Warning] {
         let usesScopes = usesLogins || !scopes.tables.isEmpty || !roles.scopes.isEmpty
-        let scopesAll = roles.scopes.contains { !$0.scope.isRoot && $0.description.hasSuffix("=*") }
         let rules = login.rules.enumerated().map { index, rule in
             (
                 rule.scope == "/" && rule.role >= .read && rule.role != .admin,
@@ -68,7 +67,7 @@ extension NodeConfiguration {
                 "set --tlscacert, --tlscert and --tlskey"
             ),
             (
-                usesScopes && process.trustsExternalCA && roles.defaultRole != .noAccess && !scopesAll,
+                usesScopes && process.trustsExternalCA && roles.defaultRole != .noAccess && roles.scopes.isEmpty,
                 "a certificate of the external CA that matches no rule gets the role \(roles.defaultRole.rawValue) in "
                     + "the root scope", "set --default-role none, and name the clients in [roles]"
             ),
@@ -89,11 +88,12 @@ extension NodeConfiguration {
             let isReserved = ScopePolicies.untrustedPrefixes.contains { pattern.names.last?.hasPrefix($0) == true }
             return [
                 (
-                    correction != nil, "\(table) looks like a misspelling of \(correction ?? "")",
+                    correction != nil && !policy.isAssignedElsewhere,
+                    "\(table) looks like a misspelling of \(correction ?? "")",
                     "correct the table or the rule"
                 ),
                 (
-                    correction == nil && assigned.misses(pattern),
+                    correction == nil && assigned.misses(pattern) && !policy.isAssignedElsewhere,
                     "no login.rule, guest-scope or roles.scopes gives a scope to which \(table) applies",
                     "correct the pattern, unless `peerbuild cert issue --scope` gives that scope"
                 ),
