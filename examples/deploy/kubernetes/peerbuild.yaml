@@ -168,6 +168,7 @@ spec:
             - --log-format=json
             - --cluster-key-file=/etc/peerbuild/cluster/key
             - --role-metrics=CN=peerbuild-metrics
+            - --default-role=build
           env:
             - name: PEERBUILD_NODE_NAME
               valueFrom:

@@ -165,8 +165,8 @@ roles:
   build: []
   read: []
   metrics: []
-  # The role of other certificates: build, read, metrics or none. Empty is build. With login.enabled and the chart's
-  # own CA it is none, and only logins and the chart's client certificate can build.
+  # The role of other certificates: build, read, metrics or none. Empty is build. With a pattern for build, read or
+  # metrics, or with login.enabled and the chart's own CA, it is none; logins and the chart's client can still build.
   default: ""
   # For example: ["shop/main:OU=shop"]
   scopes: []

@@ -137,14 +137,21 @@ spec:
             - {{ printf "--%s=%s" $flag . | quote }}
             {{- end }}
             {{- end }}
+            {{- if .roles.scopes }}
+            - --role-scope=/:CN={{ $.Release.Name }}-client
+            {{- end }}
             {{- with .roles.default }}
             - --default-role={{ . }}
             {{- else }}
             {{- /* Among teams, no other certificate of the release's CA, such as the server's, may build in the root scope. */}}
-            {{- if and ($.Values.login).enabled (not (include "peerbuild.hasExternalCA" $)) }}
+            {{- $hasTeams := and ($.Values.login).enabled (not (include "peerbuild.hasExternalCA" $)) }}
+            {{- if or $hasTeams .roles.build .roles.read .roles.metrics }}
             - --default-role=none
             - --role-build=CN={{ $.Release.Name }}-client
             - --role-build=URI=peerbuild:client?*
+            {{- else if not (regexMatch "(?i)roles|[-_]role" (toJson (list .config .env .extraArgs))) }}
+            {{- /* The chart's own pattern for metrics must not lock out the other clients. */}}
+            - --default-role=build
             {{- end }}
             {{- end }}
             {{- with ($.Values.dashboard).url }}
