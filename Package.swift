@@ -112,7 +112,7 @@ let package = Package(
         target("Processes", in: "Sources/System", ["CLinux", "Files"]),
         target("Rootless", in: "Sources/System", ["CLinux", "Files", "Processes"]),
         target("Signatures", in: "Sources/System", ["CJose", "Files", "Processes", "Tasks"]),
-        target("Sockets", in: "Sources/System", ["CLinux", "Files"]),
+        target("Sockets", in: "Sources/System", ["CLinux", "Files", "IPAddresses"]),
         target("Tasks", in: "Sources/System", []),
         target("Telemetry", in: "Sources/System", ["Tasks"]),
         target("UVLoop", in: "Sources/System", ["CLinux", "CUV", "IPAddresses"]),
@@ -307,8 +307,8 @@ let package = Package(
         target(
             "Client", in: "Sources/API",
             [
-                "FileSync", "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "Tasks", "Telemetry",
-                grpcCore, grpcProtobuf, protobuf,
+                "FileSync", "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "Registry", "Tasks",
+                "Telemetry", grpcCore, grpcProtobuf, protobuf,
             ]),
         target(
             "ControlAPI", in: "Sources/API",
@@ -338,8 +338,8 @@ let package = Package(
                 "ControlAPI", "COpenSSL", "Daemon", "Dashboard",
                 "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection",
                 "GoFormats", "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "OCI",
-                "Processes", "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Tasks", "Telemetry", "TOMLKit",
-                "TraceExport", "Worker", argumentParser, grpcCore, logging, protobuf,
+                "Processes", "Protos", "Provenance", "Registry", "Rootless", "Sockets", "Sodium", "Tasks", "Telemetry",
+                "TOMLKit", "TraceExport", "Worker", argumentParser, grpcCore, logging, protobuf,
             ],
             swiftSettings: own, linkerSettings: [staticRuntime]),
 
