@@ -1852,6 +1852,9 @@ package nonisolated struct Peerbuild_Peer_V1_RegistryTokenRequest: Sendable {
 
   package var scopes: [String] = []
 
+  /// Whether a client without a login provides no token.
+  package var needsLogin: Bool = false
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -2284,12 +2287,10 @@ package nonisolated struct Peerbuild_Peer_V1_ImagePushRequest: Sendable {
 
   package var egress: [Peerbuild_Peer_V1_EgressRules] = []
 
-  /// The client's credentials for the destination's host.
-  package var username: String = String()
+  /// The build ID under which the coordinator serves the client's session; empty without one.
+  package var session: String = String()
 
-  package var secret: String = String()
-
-  package var token: String = String()
+  package var coordinator: UInt64 = 0
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -6372,7 +6373,7 @@ nonisolated extension Peerbuild_Peer_V1_ProxyCapture.Incomplete: SwiftProtobuf.M
 
 nonisolated extension Peerbuild_Peer_V1_RegistryTokenRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".RegistryTokenRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}host\0\u{1}realm\0\u{1}service\0\u{1}scopes\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}host\0\u{1}realm\0\u{1}service\0\u{1}scopes\0\u{3}needs_login\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6384,6 +6385,7 @@ nonisolated extension Peerbuild_Peer_V1_RegistryTokenRequest: SwiftProtobuf.Mess
       case 2: try { try decoder.decodeSingularStringField(value: &self.realm) }()
       case 3: try { try decoder.decodeSingularStringField(value: &self.service) }()
       case 4: try { try decoder.decodeRepeatedStringField(value: &self.scopes) }()
+      case 5: try { try decoder.decodeSingularBoolField(value: &self.needsLogin) }()
       default: break
       }
     }
@@ -6402,6 +6404,9 @@ nonisolated extension Peerbuild_Peer_V1_RegistryTokenRequest: SwiftProtobuf.Mess
     if !self.scopes.isEmpty {
       try visitor.visitRepeatedStringField(value: self.scopes, fieldNumber: 4)
     }
+    if self.needsLogin != false {
+      try visitor.visitSingularBoolField(value: self.needsLogin, fieldNumber: 5)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -6410,6 +6415,7 @@ nonisolated extension Peerbuild_Peer_V1_RegistryTokenRequest: SwiftProtobuf.Mess
     if lhs.realm != rhs.realm {return false}
     if lhs.service != rhs.service {return false}
     if lhs.scopes != rhs.scopes {return false}
+    if lhs.needsLogin != rhs.needsLogin {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -7235,7 +7241,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportEvent.Done: SwiftProtobuf.Message,
 
 nonisolated extension Peerbuild_Peer_V1_ImagePushRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ImagePushRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}repository\0\u{1}digest\0\u{1}destination\0\u{1}insecure\0\u{3}client_scope\0\u{1}username\0\u{1}secret\0\u{1}token\0\u{2}\u{1f}egress\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}repository\0\u{1}digest\0\u{1}destination\0\u{1}insecure\0\u{3}client_scope\0\u{1}session\0\u{1}coordinator\0\u{2} egress\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -7249,9 +7255,8 @@ nonisolated extension Peerbuild_Peer_V1_ImagePushRequest: SwiftProtobuf.Message,
       case 4: try { try decoder.decodeSingularStringField(value: &self.destination) }()
       case 5: try { try decoder.decodeSingularBoolField(value: &self.insecure) }()
       case 6: try { try decoder.decodeSingularStringField(value: &self.clientScope) }()
-      case 7: try { try decoder.decodeSingularStringField(value: &self.username) }()
-      case 8: try { try decoder.decodeSingularStringField(value: &self.secret) }()
-      case 9: try { try decoder.decodeSingularStringField(value: &self.token) }()
+      case 7: try { try decoder.decodeSingularStringField(value: &self.session) }()
+      case 8: try { try decoder.decodeSingularFixed64Field(value: &self.coordinator) }()
       case 40: try { try decoder.decodeRepeatedMessageField(value: &self.egress) }()
       default: break
       }
@@ -7277,14 +7282,11 @@ nonisolated extension Peerbuild_Peer_V1_ImagePushRequest: SwiftProtobuf.Message,
     if !self.clientScope.isEmpty {
       try visitor.visitSingularStringField(value: self.clientScope, fieldNumber: 6)
     }
-    if !self.username.isEmpty {
-      try visitor.visitSingularStringField(value: self.username, fieldNumber: 7)
+    if !self.session.isEmpty {
+      try visitor.visitSingularStringField(value: self.session, fieldNumber: 7)
     }
-    if !self.secret.isEmpty {
-      try visitor.visitSingularStringField(value: self.secret, fieldNumber: 8)
-    }
-    if !self.token.isEmpty {
-      try visitor.visitSingularStringField(value: self.token, fieldNumber: 9)
+    if self.coordinator != 0 {
+      try visitor.visitSingularFixed64Field(value: self.coordinator, fieldNumber: 8)
     }
     if !self.egress.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.egress, fieldNumber: 40)
@@ -7300,9 +7302,8 @@ nonisolated extension Peerbuild_Peer_V1_ImagePushRequest: SwiftProtobuf.Message,
     if lhs.insecure != rhs.insecure {return false}
     if lhs.clientScope != rhs.clientScope {return false}
     if lhs.egress != rhs.egress {return false}
-    if lhs.username != rhs.username {return false}
-    if lhs.secret != rhs.secret {return false}
-    if lhs.token != rhs.token {return false}
+    if lhs.session != rhs.session {return false}
+    if lhs.coordinator != rhs.coordinator {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

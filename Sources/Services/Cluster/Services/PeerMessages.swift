@@ -145,12 +145,16 @@ package enum PeerMessage {
             $0.realm = request.realm
             $0.service = request.service
             $0.scopes = request.scopes
+            $0.needsLogin = request.needsLogin
         }
     }
 
     /// Decodes the bearer challenge of a registry.
     package static func tokenRequest(_ message: Peerbuild_Peer_V1_RegistryTokenRequest) -> RegistryTokenRequest {
-        RegistryTokenRequest(host: message.host, realm: message.realm, service: message.service, scopes: message.scopes)
+        var request: RegistryTokenRequest = RegistryTokenRequest(
+            host: message.host, realm: message.realm, service: message.service, scopes: message.scopes)
+        request.needsLogin = message.needsLogin
+        return request
     }
 
     /// Encodes the part of a snapshot that an op reads.
