@@ -31,6 +31,7 @@ struct NodeRoot: Sendable {
         let root = settings.root
         lock = try RootLock(root: root)
         try RootOwnership(root: root).adopt()
+        try RootPrivacy(root: root, isInContainer: settings.process.isInContainer).enforce()
         if let summary = ContainerExecutor.rootlessSummary { logger.notice("\(summary)") }
         if let problem = SnapshotStore.formatProblem(at: root + "/snapshots") { throw NodeError.root(root, problem) }
         identity = try NodeIdentity.loadOrCreate(file: root + "/identity")
