@@ -146,7 +146,7 @@ package struct NodeConfiguration: Sendable {
                 help: "Path to the node's TLS key"),
             Setting(
                 \.api.isInsecure, .boolean, .flag("insecure"), key: "grpc.insecure",
-                help: "Allow unauthenticated clients on addresses other than loopback"),
+                help: "Allow anyone who reaches a TCP address without mutual TLS"),
         ]
     }
 
