@@ -86,7 +86,8 @@ package struct DetachedSignature: Sendable, Hashable {
 
     private static func inDirectory(_ body: (String) async throws -> Void) async throws {
         let directory = NSTemporaryDirectory() + "peerbuild-signature-" + UUID().uuidString
-        try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
+        try FileManager.default.createDirectory(
+            atPath: directory, withIntermediateDirectories: true, attributes: [.posixPermissions: 0o700])
         defer { try? FileManager.default.removeItem(atPath: directory) }
         try await body(directory)
     }

@@ -17,7 +17,8 @@ package enum MachineDiagnosis {
         probe.root = parent.appendingPathComponent("peerbuild-doctor-\(getpid())").path
         defer { try? files.removeItem(atPath: probe.root) }
         // After a key rotation, the current keys are in the keyring and not in the key file.
-        try? files.createDirectory(atPath: probe.root, withIntermediateDirectories: false)
+        try? files.createDirectory(
+            atPath: probe.root, withIntermediateDirectories: false, attributes: [.posixPermissions: 0o700])
         try? files.copyItem(atPath: settings.root + "/keyring", toPath: probe.root + "/keyring")
         return await run(probe, root: settings.root, logger).map { $0.at(settings.name) }
     }
