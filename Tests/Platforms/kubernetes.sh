@@ -180,6 +180,18 @@ END
 
 replicas() { in_namespace get statefulset peerbuild -o jsonpath='{.spec.replicas}'; }
 
+# A workload without the annotation has protocol 2.
+upgrade_to_another_protocol() {
+    local upgrade=(on client helm --namespace peerbuild upgrade peerbuild "$chart_url" --reuse-values) refusal
+    in_namespace annotate statefulset peerbuild peerbuild/protocol-
+    refusal=$("${upgrade[@]}" 2>&1) && return 1
+    grep 'all must stop before the upgrade' <<<"$refusal"
+    in_namespace delete statefulset,daemonset --cascade=foreground \
+        --selector app.kubernetes.io/name=peerbuild,app.kubernetes.io/instance=peerbuild
+    "${upgrade[@]}"
+    in_namespace rollout status statefulset/peerbuild
+}
+
 upgrade_after_scaling() {
     in_namespace scale statefulset peerbuild --replicas 2
     on client helm --namespace peerbuild upgrade peerbuild $chart_url --reuse-values
@@ -219,6 +231,7 @@ test_kubernetes_privileged() {
     scenario "Kubernetes: a step above the pod's memory limit fails alone" check_memory_limit
     scenario "Kubernetes: roll out and scale 3 -> 9 -> 2 under load" roll_and_scale_under_load
     scenario "Kubernetes: helm upgrade after kubectl scale" upgrade_after_scaling
+    scenario "Kubernetes: helm upgrade to another peer protocol" upgrade_to_another_protocol
 }
 
 build_without_privileges() {

@@ -121,6 +121,7 @@ metadata:
     app.kubernetes.io/name: peerbuild
   annotations:
     peerbuild/chart-replicas: "3"
+    peerbuild/protocol: "3"
 spec:
   serviceName: peerbuild-peers
   podManagementPolicy: Parallel

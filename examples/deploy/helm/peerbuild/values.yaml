@@ -118,7 +118,8 @@ autoscaling:
 coordinators:
   replicas: 0
 
-# More pools of pods in the same cluster, by name. A pool inherits all values above, and can override them. For example:
+# More pools of pods in the same cluster, by name. A pool inherits all values above, and can override them, except cacheBucket.
+# For example:
 #   arm64: {replicas: 2, nodeSelector: {kubernetes.io/arch: arm64}}
 # Pools with `untrusted: true` run the builds of pull requests and guests, and no others. Their labels
 # come only from --label in extraArgs. For example:
@@ -156,7 +157,8 @@ tls:
   existingMetricsSecret: ""
   certManager:
     enabled: false
-    # Empty creates a certificate authority for this release. Every certificate of the issuer is accepted as a client.
+    # Empty creates a certificate authority for this release. Of another issuer's certificates, only the chart's own
+    # and those that match `roles` are admitted. Whoever can request any name from that issuer can get such a certificate.
     issuerRef: {}
 
 # Patterns for client certificates, such as CN=peerbuild-client. See docs/how-to/secure/roles.md.
@@ -166,7 +168,8 @@ roles:
   read: []
   metrics: []
   # The role of other certificates: build, read, metrics or none. Empty is build. With a pattern for build, read or
-  # metrics, or with login.enabled and the chart's own CA, it is none; logins and the chart's client can still build.
+  # metrics, with tls.certManager.issuerRef, or with login.enabled and the chart's own CA, it is none; logins and the
+  # chart's client can still build.
   default: ""
   # For example: ["shop/main:OU=shop"]
   scopes: []

@@ -78,6 +78,11 @@ untrusted, or none for the pods with the CA's key.
 {{- end }}
 {{- $pools := dict }}
 {{- range $name, $override := $overrides }}
+  {{- range $key := list "cacheBucket" "clusterKey" "networkPolicy" "service" "tls" }}
+    {{- if hasKey $override $key }}
+      {{- fail (printf "the pool %s sets %s, which would have no effect: it applies to the whole release, so set it at the top level" $name $key) }}
+    {{- end }}
+  {{- end }}
   {{- $pool := mergeOverwrite (deepCopy (omit $.Values "pools" "coordinators")) $override }}
   {{- $_ := set $pool "name" (eq $name "default" | ternary $.Release.Name (printf "%s-%s" $.Release.Name $name)) }}
   {{- $_ := set $pool "slots" (kindIs "invalid" $pool.slots | ternary "" (toString $pool.slots)) }}
@@ -95,7 +100,7 @@ untrusted, or none for the pods with the CA's key.
   {{- $_ := set $pool "builds" (eq $name "login" | ternary "none" (empty $isUntrusted | ternary "trusted" "untrusted")) }}
   {{- $_ := set $pool "config" (include "peerbuild.config" $pool) }}
   {{- $account := $pool.serviceAccount | default dict }}
-  {{- $accountName := ($override.serviceAccount).name | default $override.serviceAccountName | default $account.name | default $pool.serviceAccountName | default (empty $account.create | ternary "" $pool.name) }}
+  {{- $accountName := ($override.serviceAccount).name | default $account.name | default (empty $account.create | ternary "" $pool.name) }}
   {{- $_ := set $pool "serviceAccountName" $accountName }}
   {{- $_ := set $pool "autoscaled" (ne $pool.autoscaling.type "none") }}
   {{- $_ := set $pool "minimum" ($pool.autoscaled | ternary $pool.autoscaling.minReplicas $pool.replicas) }}

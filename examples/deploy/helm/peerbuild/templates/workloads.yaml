@@ -1,3 +1,5 @@
+{{- /* The peer protocol of this version. Pods with another one cannot join, so a rolling update would split the cluster. */}}
+{{- $protocol := "3" }}
 {{- $pools := include "peerbuild.pools" . | fromJson }}
 {{- $minimum := 0 }}
 {{- $accepting := 0 }}
@@ -18,6 +20,11 @@
 {{- $selector := set (include "peerbuild.selector" $ | fromYaml) "app.kubernetes.io/component" $component }}
 {{- $rootless := eq .securityMode "rootless" }}
 {{- $stateful := eq .kind "StatefulSet" }}
+{{- $live := lookup "apps/v1" .kind $.Release.Namespace .name }}
+{{- if and $live (ne (dig "metadata" "annotations" "peerbuild/protocol" "" $live) $protocol) }}
+  {{- $stop := printf "kubectl --namespace %s delete statefulset,daemonset --selector app.kubernetes.io/name=peerbuild,app.kubernetes.io/instance=%s --cascade=foreground" $.Release.Namespace $.Release.Name }}
+  {{- fail (printf "the pods of %s have another peer protocol than this version, so all must stop before the upgrade. Run `%s`, which keeps the volume claims and Secrets but no emptyDir, and then upgrade again" .name $stop) }}
+{{- end }}
 {{- if .config }}
 ---
 apiVersion: v1
@@ -35,13 +42,12 @@ metadata:
   name: {{ .name }}
   labels: {{- toYaml $selector | nindent 4 }}
   annotations:
-    {{- toYaml (merge (dict "peerbuild/chart-replicas" (toString .replicas)) .annotations) | nindent 4 }}
+    {{- toYaml (merge (dict "peerbuild/chart-replicas" (toString .replicas) "peerbuild/protocol" $protocol) .annotations) | nindent 4 }}
 spec:
   {{- if $stateful }}
   serviceName: {{ $.Release.Name }}-peers
   podManagementPolicy: Parallel
   {{- /* Repeating the live number avoids both a conflict with whoever has scaled the pool and a reset of it. */}}
-  {{- $live := lookup "apps/v1" "StatefulSet" $.Release.Namespace .name }}
   {{- $unchanged := eq (dig "metadata" "annotations" "peerbuild/chart-replicas" "" $live) (toString .replicas) }}
   {{- if and $live (or .autoscaled $unchanged) }}
   replicas: {{ $live.spec.replicas }}
@@ -144,14 +150,18 @@ spec:
             - --default-role={{ . }}
             {{- else }}
             {{- /* Among teams, no other certificate of the release's CA, such as the server's, may build in the root scope. */}}
-            {{- $hasTeams := and ($.Values.login).enabled (not (include "peerbuild.hasExternalCA" $)) }}
-            {{- if or $hasTeams .roles.build .roles.read .roles.metrics }}
+            {{- $isForTeams := and ($.Values.login).enabled (not (include "peerbuild.hasExternalCA" $)) }}
+            {{- /* An issuer from outside the release also signs the certificates of other applications. */}}
+            {{- $hasSharedIssuer := and $.Values.tls.certManager.enabled $.Values.tls.certManager.issuerRef (not $.Values.tls.existingSecret) }}
+            {{- if or $isForTeams $hasSharedIssuer .roles.build .roles.read .roles.metrics }}
             - --default-role=none
             - --role-build=CN={{ $.Release.Name }}-client
+            {{- if ($.Values.login).enabled }}
             - --role-build=URI=peerbuild:client?*
             {{- else if not (regexMatch "(?i)roles|[-_]role" (toJson (list .config .env .extraArgs))) }}
             {{- /* The chart's own pattern for metrics must not lock out the other clients. */}}
             - --default-role=build
+            {{- end }}
             {{- end }}
             {{- end }}
             {{- with ($.Values.dashboard).url }}
