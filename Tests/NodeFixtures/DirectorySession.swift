@@ -41,6 +41,7 @@ final class DirectorySession: ClientSession {
 
     func secret(_ id: String) async throws -> [UInt8]? { secrets[id].map { Array($0.utf8) } }
     func credentials(forHost host: String) async throws -> RegistryCredentials? { registryCredentials }
+    func loginFingerprint(forHost host: String) -> Digest? { registryCredentials?.fingerprint(forHost: host) }
     func connectSSHAgent(_ id: String) async throws -> any ByteDuplex { throw NotServed() }
     func hasSSHAgent(_ id: String) async throws -> Bool { false }
     func checkPolicy(

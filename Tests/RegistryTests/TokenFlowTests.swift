@@ -122,6 +122,7 @@ import Testing
         let source = ClosureCredentials { _ in
             nil
         } token: { request in
+            guard !request.needsLogin else { return nil }
             requested.withLock { $0.append([request.host] + request.scopes) }
             return RegistryToken(text: "client")
         }
@@ -130,6 +131,86 @@ import Testing
         for _ in 0..<2 { #expect(try await repository.readBlob(blob) == Self.body) }
         #expect(requested.withLock(\.self) == [[server.host, "repository:app:pull"]])
         #expect(credentials.credentialHashes.count == 1)
+        try await server.stop()
+    }
+
+    /// A client that has a login, and fails the test if it is asked for its password.
+    private struct TokenClient: CredentialSource {
+        static let login: Digest = Digest.of([1])
+        let fetch: @Sendable () throws -> String
+
+        func credentials(forHost host: String) -> RegistryCredentials? {
+            Issue.record("the node has asked for the password")
+            return nil
+        }
+
+        func loginFingerprint(forHost host: String) -> Digest? { Self.login }
+
+        func token(for request: RegistryTokenRequest) throws -> RegistryToken? {
+            var token: RegistryToken = RegistryToken(text: try fetch())
+            token.login = Self.login
+            return token
+        }
+    }
+
+    private struct ClientError: Error, CustomStringConvertible {
+        let description: String
+    }
+
+    @Test func `an access with the client's token is recorded under the login that it can present later`() async throws
+    {
+        let server = try await LoopbackHTTPServer.start { request in
+            request.header("Authorization") == "Bearer good" ? Response(200, body: Self.body) : Self.challenge(request)
+        }
+        let credentials: RecordingCredentials = RecordingCredentials(TokenClient { "good" })
+        let repository: Repository = try Self.repository(server, client, credentials)
+        #expect(try await repository.readBlob(blob) == Self.body)
+        #expect(credentials.credentialHashes == [CredentialsHash(digest: TokenClient.login)])
+        #expect(try await repository.credentialHashes() == credentials.credentialHashes)
+        try await server.stop()
+    }
+
+    @Test(arguments: [(401, RegistryError.Kind.unauthorized), (403, .denied)])
+    func `a registry that rejects the client's token does not cause a request for the password`(
+        status: Int, kind: RegistryError.Kind
+    ) async throws {
+        let server = try await LoopbackHTTPServer.start { request in
+            request.header("Authorization") != nil && status == 403 ? Response(403) : Self.challenge(request)
+        }
+        let repository: Repository = try Self.repository(server, client, TokenClient { "weak" })
+        let error = await #expect(throws: RegistryError.self) { try await repository.readBlob(blob) }
+        #expect(error?.kind == kind)
+        try await server.stop()
+    }
+
+    @Test(arguments: [
+        (
+            "unexpected status from GET request to https://a.test:443/t: 401 Unauthorized",
+            RegistryError.Kind.unauthorized
+        ),
+        ("failed to fetch oauth token: unexpected status: 403 Forbidden", .denied),
+    ])
+    func `a token server's refusal of the client is the registry's error`(
+        message: String, kind: RegistryError.Kind
+    ) async throws {
+        let server = try await LoopbackHTTPServer.start { Self.challenge($0) }
+        let repository: Repository = try Self.repository(
+            server, client, TokenClient { throw ClientError(description: message) })
+        let error = await #expect(throws: RegistryError.self) { try await repository.readBlob(blob) }
+        #expect(error?.kind == kind)
+        try await server.stop()
+    }
+
+    @Test func `the client is asked again after its token server has failed`() async throws {
+        let server = try await LoopbackHTTPServer.start { request in
+            request.header("Authorization") == "Bearer good" ? Response(200, body: Self.body) : Self.challenge(request)
+        }
+        let hasFailed: Mutex<Bool> = Mutex(false)
+        let source: TokenClient = TokenClient {
+            if hasFailed.withLock({ exchange(&$0, with: true) }) { return "good" }
+            throw ClientError(description: "unexpected status: 503 Service Unavailable")
+        }
+        #expect(try await Self.repository(server, client, source).readBlob(blob) == Self.body)
         try await server.stop()
     }
 

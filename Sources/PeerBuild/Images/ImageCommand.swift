@@ -160,32 +160,30 @@ struct ImageCommand: ParsableCommand {
         @Argument(help: "REGISTRY/REPOSITORY[:TAG]") var destination: String
 
         func run() async throws {
-            let request = try await request(BuildRunner.credentials(ProcessInfo.processInfo.environment))
+            let config: DockerConfig = BuildRunner.credentials(ProcessInfo.processInfo.environment)
+            let host: String
+            do { host = try Reference(parsing: destination).host } catch { throw CommandError(usage: "\(error)") }
             let pushed = try await selection.call("push", timeout: nil) { connection, options in
-                try await connection.images.push(request, options: options) { response in
-                    for try await event in response.messages {
-                        if case .pushed(let name) = event.event { return name }
-                        Terminal.printError(ScreenText.oneLine(event.progress))
+                try await connection.withRegistrySession(config, host: host, isInsecure: insecure) { session in
+                    try await connection.images.push(request(in: session), options: options) { response in
+                        for try await event in response.messages {
+                            if case .pushed(let name) = event.event { return name }
+                            Terminal.printError(ScreenText.oneLine(event.progress))
+                        }
+                        throw CallError("the node ended the push without a result; run the command again")
                     }
-                    throw CallError("the node ended the push without a result; run the command again")
                 }
             }
             Terminal.printResult(ScreenText.oneLine(pushed))
         }
 
-        /// Only the credentials for the destination's host leave this machine.
-        func request(_ config: DockerConfig) async throws -> Peerbuild_V1_PushImageRequest {
-            let host: String
-            do { host = try Reference(parsing: destination).host } catch { throw CommandError(usage: "\(error)") }
-            let credentials = try await config.credentials(forHost: host)
-            return .with {
+        private func request(in session: String) -> Peerbuild_V1_PushImageRequest {
+            .with {
                 $0.scope = selection.scope ?? ""
                 $0.name = source
                 $0.destination = destination
                 $0.insecure = insecure
-                $0.username = credentials?.username ?? ""
-                $0.secret = credentials?.secret ?? ""
-                $0.registryToken = config.registryToken(forHost: host) ?? ""
+                $0.session = session
             }
         }
     }

@@ -1,22 +1,28 @@
 internal import HTTP
 internal import Interfaces
+internal import OCI
+internal import Synchronization
 
 /// Answers the authentication challenges of registries for one user of one repository.
 ///
-/// The node first requests a token itself, with the client's credentials or anonymously. If that fails, or the registry
-/// rejects the token, it asks the client's session (docs/dev/decisions/006-registry-tokens.md). Tokens live only as
-/// long as the repository access, so they never outlive or cross sessions.
+/// A client with a login fetches its tokens itself, so that its password stays with it. The node requests the token
+/// for a client without a login, or that cannot fetch one (docs/dev/decisions/006-registry-tokens.md). Tokens live only
+/// as long as the repository access, so they never outlive or cross sessions.
 actor Authorizer {
     /// One way to obtain an `Authorization` header.
     enum Method: Sendable, Hashable {
         case basic
+        /// A token that the client fetches with its login.
+        case loginToken(RegistryTokenRequest)
+        /// A token that the node fetches, anonymously or with the client's password.
         case nodeToken(RegistryTokenRequest)
+        /// Any token of the client, such as a `registrytoken`, which buildx does not report as a login.
         case clientToken(RegistryTokenRequest)
 
         fileprivate var request: RegistryTokenRequest? {
             switch self {
             case .basic: nil
-            case .nodeToken(let request), .clientToken(let request): request
+            case .loginToken(let request), .nodeToken(let request), .clientToken(let request): request
             }
         }
     }
@@ -38,14 +44,25 @@ actor Authorizer {
 
     private let credentials: any CredentialSource
     private let transport: HTTPTransport
+    private let basicHosts: BasicAuthHosts
     /// By host: the method that last produced a header, which saves a 401 for other scopes.
     private var methods: [String: Method] = [:]
     /// By host and scopes of the target.
     private var grants: [[String]: Grant] = [:]
 
-    init(credentials: any CredentialSource, transport: HTTPTransport) {
+    init(credentials: any CredentialSource, transport: HTTPTransport, basicHosts: BasicAuthHosts) {
         self.credentials = credentials
         self.transport = transport
+        self.basicHosts = basicHosts
+    }
+
+    /// Returns the hashes under which a `RecordingCredentials` could record the client's access to a host.
+    func credentialHashes(forHost host: String) async throws -> [CredentialsHash] {
+        var fingerprints: [Digest?] = [try await credentials.loginFingerprint(forHost: host)]
+        if basicHosts.contains(host) {
+            fingerprints.append(try await credentials.credentials(forHost: host)?.fingerprint(forHost: host))
+        }
+        return fingerprints.compactMap { $0.map(CredentialsHash.init) }
     }
 
     /// The header for the first attempt of a request; nil until the host has sent a challenge.
@@ -73,8 +90,11 @@ actor Authorizer {
                 host: target.endpoint.host, realm: bearer.parameters["realm"] ?? "",
                 service: bearer.parameters["service"] ?? "",
                 scopes: Self.merged(target.scopes + named + (rejected?.method.request?.scopes ?? [])))
+            // The password would only get the token that the registry has just rejected.
+            if rejected?.method == .loginToken(request), tried.contains(.loginToken(request)) { return nil }
             candidates = Self.methods(for: request, after: rejected?.method)
         } else if challenges.contains(where: { $0.scheme == "basic" }) {
+            basicHosts.insert(target.endpoint.host)
             candidates = [.basic]
         }
         candidates.removeAll(where: tried.contains)
@@ -85,10 +105,13 @@ actor Authorizer {
 
     private static func key(_ target: RequestTarget) -> [String] { [target.endpoint.host] + target.scopes }
 
-    /// Returns both token sources, starting with the one that issued the previous token.
+    /// Returns the token sources, starting with the one that issued the previous token.
     private static func methods(for request: RegistryTokenRequest, after previous: Method?) -> [Method] {
-        if case .clientToken = previous { return [.clientToken(request), .nodeToken(request)] }
-        return [.nodeToken(request), .clientToken(request)]
+        switch previous {
+        case nil, .basic, .loginToken: [.loginToken(request), .nodeToken(request), .clientToken(request)]
+        case .nodeToken: [.nodeToken(request), .clientToken(request)]
+        case .clientToken: [.clientToken(request), .nodeToken(request)]
+        }
     }
 
     /// One scope for each resource, with the union of its actions, sorted.
@@ -113,12 +136,16 @@ actor Authorizer {
                 methods[target.endpoint.host] = method
                 grants[Self.key(target)] = grant
                 return grant
-            } catch let error as RegistryError {
-                nodeFailure = error
             } catch {
                 try Task.checkCancellation()
-                guard case .clientToken = method else { throw error }
-                clientFailure = "; the client could not get a token either: \(error)"
+                switch (method, error) {
+                // The token server would refuse the password at the node, too.
+                case (.loginToken(let request), _):
+                    throw ClientTokens.refusal(in: error, of: request, subject: target.subject) ?? error
+                case (_, let error as RegistryError): nodeFailure = error
+                case (.clientToken, _): clientFailure = "; the client could not get a token either: \(error)"
+                default: throw error
+                }
             }
         }
         guard var nodeFailure else { return nil }
@@ -135,8 +162,16 @@ actor Authorizer {
                 !account.username.isEmpty
             else { return nil }
             return Grant(header: account.basicAuthorization, method: method)
+        case .loginToken(var request):
+            guard target.endpoint.maySendCredentials(to: request.realm) else {
+                guard try await credentials.loginFingerprint(forHost: request.host) != nil else { return nil }
+                throw target.invalid("its token server \(request.realm) has no TLS, so credentials are not sent to it")
+            }
+            request.needsLogin = true
+            token = try await credentials.token(for: request)
         case .nodeToken(let request):
-            let account = try await credentials.credentials(forHost: request.host)
+            let maySendPassword: Bool = target.endpoint.maySendCredentials(to: request.realm)
+            let account = maySendPassword ? try await credentials.credentials(forHost: request.host) : nil
             isAnonymous = account?.secret.isEmpty ?? true
             token = try await TokenServer(request: request, target: target, transport: transport).token(for: account)
         case .clientToken(let request):
@@ -149,5 +184,22 @@ actor Authorizer {
         // Renewed early, so that it does not expire during a request.
         let expires = ContinuousClock.now + Duration.seconds(min(seconds, Self.lifetimeSecondsMax)) * 0.9
         return Grant(header: "Bearer " + token.text, method: method, expires: expires, isAnonymous: isAnonymous)
+    }
+}
+
+/// The hosts that have asked this node for Basic authentication, and so accept no token in place of a password.
+final class BasicAuthHosts: Sendable {
+    /// Clients choose the hosts. A forgotten one is learned again with its next challenge.
+    private static let countMax: Int = 1024
+
+    private let hosts: Mutex<Set<String>> = Mutex([])
+
+    func contains(_ host: String) -> Bool { hosts.withLock { $0.contains(host) } }
+
+    func insert(_ host: String) {
+        hosts.withLock { hosts in
+            if hosts.count >= Self.countMax { hosts.removeFirst() }
+            hosts.insert(host)
+        }
     }
 }

@@ -7,7 +7,9 @@ internal import Synchronization
 package protocol CredentialSource: Sendable {
     /// Returns the credentials for a host such as `registry-1.docker.io` or `localhost:5000`; nil for anonymous access.
     func credentials(forHost host: String) async throws -> RegistryCredentials?
-    /// Returns a token that the client has configured or fetches itself, if any.
+    /// See `StepSession.loginFingerprint`.
+    func loginFingerprint(forHost host: String) async throws -> Digest?
+    /// See `StepSession.registryToken`.
     func token(for request: RegistryTokenRequest) async throws -> RegistryToken?
     /// The client session that owns the credentials; registry responses are cached until it ends.
     var session: (any AnyObject & Sendable)? { get }
@@ -24,6 +26,11 @@ extension CredentialSource {
     package var scope: CacheScope { .root }
     package var acceptsNodeCredentials: Bool { true }
     package var egress: [EgressRules] { [] }
+
+    /// Hashes the credentials, which suits a source that has them at hand.
+    package func loginFingerprint(forHost host: String) async throws -> Digest? {
+        try await credentials(forHost: host)?.fingerprint(forHost: host)
+    }
 
     /// Provides no tokens.
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? { nil }
@@ -71,11 +78,6 @@ package struct CredentialsHash: Hashable, Sendable {
     package let digest: Digest
 
     package init(digest: Digest) { self.digest = digest }
-
-    /// Hashes the credentials for a registry host.
-    package init(_ fixed: RegistryCredentials, host: String) {
-        digest = Digest.of([host, fixed.username, fixed.secret].joined(separator: "\0").utf8)
-    }
 }
 
 /// Wraps a credential source, and records which credentials were used.
@@ -95,18 +97,23 @@ package final class RecordingCredentials: CredentialSource {
 
     package func credentials(forHost host: String) async throws -> RegistryCredentials? {
         let fixed = try await base.credentials(forHost: host)
-        // Some registries take a token as the user name, with an empty password.
-        if let fixed, !fixed.secret.isEmpty || !fixed.username.isEmpty {
-            used.withLock { _ = $0.insert(CredentialsHash(fixed, host: host)) }
-        }
+        record(fixed?.fingerprint(forHost: host))
         return fixed
+    }
+
+    package func loginFingerprint(forHost host: String) async throws -> Digest? {
+        try await base.loginFingerprint(forHost: host)
     }
 
     /// Records a token like other credentials, because content fetched with it is not public.
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
         guard let token = try await base.token(for: request) else { return nil }
-        let hash = CredentialsHash(RegistryCredentials(username: "", secret: token.text), host: request.host)
-        used.withLock { _ = $0.insert(hash) }
+        record(token.login ?? RegistryCredentials(username: "", secret: token.text).fingerprint(forHost: request.host))
         return token
+    }
+
+    private func record(_ fingerprint: Digest?) {
+        guard let fingerprint else { return }
+        used.withLock { _ = $0.insert(CredentialsHash(digest: fingerprint)) }
     }
 }

@@ -26,14 +26,8 @@ extension HTTPResponse {
 
     /// Converts an unsuccessful response to an error that includes the registry's message.
     func error(_ target: RequestTarget) async -> RegistryError {
-        let kind: RegistryError.Kind =
-            switch status {
-            case 401: .unauthorized
-            case 403: .denied
-            case 404: .notFound
-            default: .refused
-            }
-        var error = RegistryError(kind, subject: target.subject, host: target.endpoint.host, status: status)
+        var error = RegistryError(
+            .init(status: status), subject: target.subject, host: target.endpoint.host, status: status)
         error.detail = await errorMessage() ?? reason
         error.cause = retryReason
         return error

@@ -10,6 +10,7 @@ package final class RegistryClient: Sendable {
     private let configuration: RegistryConfiguration
     private let client: HTTPClient
     private let logger: Logger
+    private let basicHosts: BasicAuthHosts = BasicAuthHosts()
 
     package init(configuration: RegistryConfiguration, logger: Logger) {
         self.configuration = configuration
@@ -64,7 +65,8 @@ package final class RegistryClient: Sendable {
         }
         return Repository(
             reference: reference, configuration: configuration, transport: transport,
-            authorizer: Authorizer(credentials: credentials, transport: transport), logger: logger)
+            authorizer: Authorizer(credentials: credentials, transport: transport, basicHosts: basicHosts),
+            logger: logger)
     }
 
     /// Closes all connections; the client must not be used afterwards.

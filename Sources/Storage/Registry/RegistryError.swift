@@ -22,6 +22,16 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
         case notSent
         /// The registry is overloaded or failing (429, 5xx), or rejected the request for another reason.
         case refused
+
+        /// The kind of an unsuccessful response.
+        init(status: Int) {
+            switch status {
+            case 401: self = .unauthorized
+            case 403: self = .denied
+            case 404: self = .notFound
+            default: self = .refused
+            }
+        }
     }
 
     package var kind: Kind

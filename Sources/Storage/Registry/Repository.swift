@@ -130,6 +130,13 @@ package final class Repository: Sendable {
     /// The hosts to pull from: mirrors, then the registry itself.
     package var hosts: [String] { pullEndpoints.map(\.host) }
 
+    /// Returns the hashes of all that the client can present to `hosts`, without asking for a password that they do not need.
+    package func credentialHashes() async throws -> Set<CredentialsHash> {
+        var hashes: Set<CredentialsHash> = []
+        for host in hosts { hashes.formUnion(try await authorizer.credentialHashes(forHost: host)) }
+        return hashes
+    }
+
     /// Whether the name stands for several repositories, each with its own content and its own readers.
     package var hasMirrors: Bool { pullEndpoints.count > 1 }
 
@@ -273,8 +280,8 @@ package final class Repository: Sendable {
         throw target.invalid("more than \(HTTPLimits.redirectsMax) redirects")
     }
 
-    /// The maximum number of challenges per request: the node's token and the client's, before and after new scopes.
-    private static let challengesMax = 5
+    /// The maximum number of challenges per request: each source of tokens, before and after new scopes.
+    private static let challengesMax = 6
 
     /// Sends a request to one host, and retries with other credentials while it is rejected.
     private func authenticating(

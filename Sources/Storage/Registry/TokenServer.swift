@@ -22,12 +22,9 @@ struct TokenServer {
 
     private var host: String { HTTPAddress(request.realm)?.authority ?? request.realm }
 
-    /// Requests a token, anonymously if `login` is nil: by GET with Basic authentication, or by an OAuth 2 POST.
+    /// Requests a token, anonymously without `credentials`: by GET with Basic authentication, or by an OAuth 2 POST.
     func token(for credentials: RegistryCredentials?) async throws -> RegistryToken {
         guard let credentials, !credentials.secret.isEmpty else { return try await send(get(nil)) }
-        guard target.endpoint.maySendCredentials(to: request.realm) else {
-            throw target.invalid("its token server \(request.realm) has no TLS, so credentials are not sent to it")
-        }
         let (first, second) =
             credentials.username.isEmpty ? (post(credentials), get(credentials)) : (get(credentials), post(credentials))
         do {

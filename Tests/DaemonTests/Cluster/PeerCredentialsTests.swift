@@ -42,7 +42,7 @@ struct PeerCredentialsTests {
         let blob = Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1)
         await #expect(throws: ClosedRegistry.Closed.self) { try await share.fetchBlob(blob, from: source) }
         #expect(Set(dialer.received) == [isUntrusted ? "no login" : "login of ann"])
-        let hash = CredentialsHash(registryCredentials, host: "registry.test")
+        let hash = CredentialsHash(digest: try #require(registryCredentials.fingerprint(forHost: "registry.test")))
         _ = await share.resolutionFromPeers(
             of: reference, to: .init(credentialHashes: [hash], scope: .root, hasNodeCredentials: true))
         #expect(dialer.received.last == (isUntrusted ? "no login" : "1 marks"))

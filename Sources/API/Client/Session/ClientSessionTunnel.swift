@@ -23,21 +23,23 @@ struct ClientSessionTunnel: Sendable {
     let id = ClientBuild.randomID()
     private let sharedKey: String
     /// The methods that the node may call, as `/package.Service/Method`.
-    private var methods = [
-        "/grpc.health.v1.Health/Check", "/moby.filesync.v1.Auth/Credentials", "/moby.filesync.v1.Auth/FetchToken",
-        "/moby.buildkit.secrets.v1.Secrets/GetSecret", "/moby.sshforward.v1.SSH/CheckAgent",
-        "/moby.sshforward.v1.SSH/ForwardAgent",
-    ]
+    private var methods: [String] = ["/grpc.health.v1.Health/Check"] + CredentialService.methods
     private var services: [any RegistrableRPCService]
     private var engines: [Int: DockerEngine] = [:]
 
+    /// Creates a session that provides only registry logins.
+    init(_ credentials: CredentialService, sharedKey: String = "") {
+        self.sharedKey = sharedKey
+        services = [SessionHealthService(), credentials]
+    }
+
     /// Creates a session with the services that the request needs.
     init(_ request: SolveOptions) {
-        sharedKey = request.sharedKey
-        services = [
-            SessionHealthService(), CredentialService(config: request.credentials),
-            SecretService(secrets: request.secrets), SSHAgentService(agents: request.sshAgents),
-        ]
+        self.init(CredentialService(config: request.credentials), sharedKey: request.sharedKey)
+        add(SecretService(secrets: request.secrets), ["/moby.buildkit.secrets.v1.Secrets/GetSecret"])
+        add(
+            SSHAgentService(agents: request.sshAgents),
+            ["/moby.sshforward.v1.SSH/CheckAgent", "/moby.sshforward.v1.SSH/ForwardAgent"])
         if !request.directories.isEmpty {
             add(
                 DirectoryService(directories: request.directories, detachment: request.detachment),

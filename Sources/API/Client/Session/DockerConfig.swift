@@ -114,7 +114,7 @@ package struct DockerConfig: Sendable, Hashable {
     }
 
     /// Extracts the host from a key, which may have a scheme and a path.
-    private static func host(of key: String) -> String {
+    static func host(of key: String) -> String {
         var text = key[...]
         for scheme in ["https://", "http://"] where text.hasPrefix(scheme) { text = text.dropFirst(scheme.count) }
         let host = String(text.prefix { $0 != "/" })

@@ -16,6 +16,7 @@ struct ImagesService: Peerbuild_V1_Images.SimpleServiceProtocol {
 
     /// Nil if the server has no saved images.
     let images: (any SavedImageBackend)?
+    let sessions: SessionRegistry
     let shutdown: ServerShutdown
     let authorizer: ClientAuthorizer
 
@@ -73,8 +74,12 @@ struct ImagesService: Peerbuild_V1_Images.SimpleServiceProtocol {
         var push = ImagePush(image, to: destination, clientScope: try context.client.scope)
         push.client = try context.client.verifiedName
         push.isInsecure = request.insecure
-        if !request.secret.isEmpty { push.credentials = .init(username: request.username, secret: request.secret) }
-        if !request.registryToken.isEmpty { push.token = RegistryToken(text: request.registryToken) }
+        if !request.session.isEmpty {
+            push.session = try await sessions.open(request.session, of: context.client, context.viewer)
+            guard push.session != nil else {
+                throw RPCError(code: .unavailable, message: "the session of the push did not open; run it again")
+            }
+        }
         try audit("pushing", image, to: destination, context)
         try await cancelledByClient(context, shutdown) { [push, backend = try backend] in
             let (lines, progress) = AsyncStream.makeStream(

@@ -13,6 +13,8 @@ internal import Tasks
 extension TunneledSession {
     /// The codes of a client that does not implement a call, which is not a failure of the build.
     private static let withoutService: [RPCError.Code] = [.unimplemented, .unavailable]
+    /// A registry chooses its token servers, and a build uses few.
+    private static let unreachableRealmsMax: Int = 64
 
     /// Makes a unary call with a timeout.
     private func answer<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Message>(
@@ -63,27 +65,58 @@ extension TunneledSession {
         }
     }
 
-    func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
-        guard serves("/moby.filesync.v1.Auth/FetchToken") else { return nil }
-        let what = "a token for \(request.host)"
-        return try await translatingErrors(returning: nil, for: Self.withoutService) {
-            // With BUILDKIT_NO_CLIENT_TOKEN a client refuses this call, not FetchToken. The key itself is not needed.
-            if serves("/moby.filesync.v1.Auth/GetTokenAuthority") {
-                let _: Moby_Filesync_V1_GetTokenAuthorityResponse = try await answer(
-                    Moby_Filesync_V1_Auth.Method.GetTokenAuthority.descriptor,
-                    Moby_Filesync_V1_GetTokenAuthorityRequest.with { $0.host = request.host }, for: what)
-            }
-            let message = Moby_Filesync_V1_FetchTokenRequest.with {
-                $0.clientID = "peerbuild"
-                $0.host = request.host
-                $0.realm = request.realm
-                $0.service = request.service
-                $0.scopes = request.scopes
-            }
-            let answer: Moby_Filesync_V1_FetchTokenResponse = try await answer(
-                Moby_Filesync_V1_Auth.Method.FetchToken.descriptor, message, for: what)
-            return RegistryToken(text: answer.token, lifetimeSeconds: answer.expiresIn)
+    func loginFingerprint(forHost host: String) async throws -> Digest? {
+        guard let key = try await tokenAuthority(forHost: host) else {
+            return try await credentials(forHost: host)?.fingerprint(forHost: host)
         }
+        return key == TokenAuthority.anonymousKey ? nil : key
+    }
+
+    /// Returns the client's key for a host; nil if it fetches no tokens, as with `BUILDKIT_NO_CLIENT_TOKEN`.
+    private func tokenAuthority(forHost host: String) async throws -> Digest? {
+        guard serves("/moby.filesync.v1.Auth/GetTokenAuthority") else { return nil }
+        return try await translatingErrors(returning: nil, for: Self.withoutService) {
+            let message: Moby_Filesync_V1_GetTokenAuthorityRequest = .with {
+                $0.host = host
+                $0.salt = Data(TokenAuthority.salt)
+            }
+            let answer: Moby_Filesync_V1_GetTokenAuthorityResponse = try await answer(
+                Moby_Filesync_V1_Auth.Method.GetTokenAuthority.descriptor, message, for: "the login for \(host)")
+            return Digest(bytes: Array(answer.publicKey))
+        }
+    }
+
+    func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        guard !unreachableRealms.withLock({ $0.contains(request.realm) }) || !request.needsLogin else { return nil }
+        guard let key = try await tokenAuthority(forHost: request.host) else { return nil }
+        let login: Digest? = key == TokenAuthority.anonymousKey ? nil : key
+        guard login != nil || !request.needsLogin else { return nil }
+        let message: Moby_Filesync_V1_FetchTokenRequest = .with {
+            $0.clientID = "peerbuild"
+            $0.host = request.host
+            $0.realm = request.realm
+            $0.service = request.service
+            $0.scopes = request.scopes
+        }
+        return try await translatingErrors(returning: nil, for: Self.withoutService) { () -> RegistryToken? in
+            do {
+                let answer: Moby_Filesync_V1_FetchTokenResponse = try await answer(
+                    Moby_Filesync_V1_Auth.Method.FetchToken.descriptor, message, for: "a token for \(request.host)")
+                var token: RegistryToken = RegistryToken(text: answer.token, lifetimeSeconds: answer.expiresIn)
+                token.login = login
+                return token
+            } catch let error as RPCError where request.needsLogin && Self.isConnectionFailure(error) {
+                unreachableRealms.withLock { if $0.count < Self.unreachableRealmsMax { $0.insert(request.realm) } }
+                return nil
+            }
+        }
+    }
+
+    /// Whether a client has got no response from a token server, which is the only reason to ask for its password.
+    ///
+    /// BuildKit's clients give all errors one code. Go words those of a connection as `Post "URL": CAUSE`.
+    private static func isConnectionFailure(_ error: RPCError) -> Bool {
+        error.code == .unavailable || error.message.contains(/\b(Get|Post) "http/)
     }
 
     func hasSSHAgent(_ id: String) async throws -> Bool {

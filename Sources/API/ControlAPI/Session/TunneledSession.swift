@@ -34,6 +34,8 @@ final class TunneledSession: ClientSession {
     let client: GRPCClient<HTTP2ClientTransport>
     /// The responses to `pin`, by the hash of the name.
     let pins = Mutex<[Digest: String]>([:])
+    /// The token servers that the client cannot reach, so that it waits for each only once.
+    let unreachableRealms: Mutex<Set<String>> = Mutex([])
     private let closed = Promise<SessionError>()
     private let health: SessionHealth
     /// Work that outlives the call that started it, such as a forwarded agent connection.

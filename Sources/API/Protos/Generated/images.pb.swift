@@ -206,12 +206,8 @@ package nonisolated struct Peerbuild_V1_PushImageRequest: Sendable {
   /// Allows HTTP and unverified TLS.
   package var insecure: Bool = false
 
-  /// The client's credentials for the destination's host. Without a user name, the secret is an identity token.
-  package var username: String = String()
-
-  package var secret: String = String()
-
-  package var registryToken: String = String()
+  /// The client's open session, which provides its login for the destination's host. Empty pushes without one.
+  package var session: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -595,7 +591,7 @@ nonisolated extension Peerbuild_V1_RemoveImagesResponse: SwiftProtobuf.Message, 
 
 nonisolated extension Peerbuild_V1_PushImageRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".PushImageRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}name\0\u{1}destination\0\u{1}insecure\0\u{1}username\0\u{1}secret\0\u{3}registry_token\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}name\0\u{1}destination\0\u{1}insecure\0\u{2}\u{4}session\0\u{c}\u{5}\u{3}")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -607,9 +603,7 @@ nonisolated extension Peerbuild_V1_PushImageRequest: SwiftProtobuf.Message, Swif
       case 2: try { try decoder.decodeSingularStringField(value: &self.name) }()
       case 3: try { try decoder.decodeSingularStringField(value: &self.destination) }()
       case 4: try { try decoder.decodeSingularBoolField(value: &self.insecure) }()
-      case 5: try { try decoder.decodeSingularStringField(value: &self.username) }()
-      case 6: try { try decoder.decodeSingularStringField(value: &self.secret) }()
-      case 7: try { try decoder.decodeSingularStringField(value: &self.registryToken) }()
+      case 8: try { try decoder.decodeSingularStringField(value: &self.session) }()
       default: break
       }
     }
@@ -628,14 +622,8 @@ nonisolated extension Peerbuild_V1_PushImageRequest: SwiftProtobuf.Message, Swif
     if self.insecure != false {
       try visitor.visitSingularBoolField(value: self.insecure, fieldNumber: 4)
     }
-    if !self.username.isEmpty {
-      try visitor.visitSingularStringField(value: self.username, fieldNumber: 5)
-    }
-    if !self.secret.isEmpty {
-      try visitor.visitSingularStringField(value: self.secret, fieldNumber: 6)
-    }
-    if !self.registryToken.isEmpty {
-      try visitor.visitSingularStringField(value: self.registryToken, fieldNumber: 7)
+    if !self.session.isEmpty {
+      try visitor.visitSingularStringField(value: self.session, fieldNumber: 8)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -645,9 +633,7 @@ nonisolated extension Peerbuild_V1_PushImageRequest: SwiftProtobuf.Message, Swif
     if lhs.name != rhs.name {return false}
     if lhs.destination != rhs.destination {return false}
     if lhs.insecure != rhs.insecure {return false}
-    if lhs.username != rhs.username {return false}
-    if lhs.secret != rhs.secret {return false}
-    if lhs.registryToken != rhs.registryToken {return false}
+    if lhs.session != rhs.session {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -11,10 +11,8 @@ package struct ImagePush: Sendable {
     package var client = ""
     /// Whether HTTP and unverified TLS are allowed.
     package var isInsecure = false
-    /// The client's credentials for the destination's host.
-    package var credentials: RegistryCredentials?
-    /// The client's bearer token for that host.
-    package var token: RegistryToken?
+    /// The client's session, which provides the tokens or credentials for the destination's host.
+    package var session: (any StepSession)?
 
     package init(_ image: SavedImage, to destination: Reference, clientScope: CacheScope) {
         self.image = image

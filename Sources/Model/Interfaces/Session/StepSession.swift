@@ -1,4 +1,5 @@
 package import ClusterModel
+package import OCI
 
 /// The client services that a step may use, on whichever node it runs.
 ///
@@ -9,7 +10,11 @@ package protocol StepSession: AnyObject, Sendable {
     func secret(_ id: String) async throws -> [UInt8]?
     /// User name and password for a registry host; nil for anonymous access.
     func credentials(forHost host: String) async throws -> RegistryCredentials?
-    /// A registry token that the client has configured or fetches itself; nil when it provides none.
+    /// Identifies the client's login at a registry host without revealing it; nil if it has none that is known here.
+    func loginFingerprint(forHost host: String) async throws -> Digest?
+    /// A registry token that the client has configured or fetches itself.
+    ///
+    /// Nil when it provides none, or cannot reach the token server. Throws if the token server refuses the client.
     func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken?
     /// Connects to the client's SSH agent named `id` (`default` when the step names none).
     func connectSSHAgent(_ id: String) async throws -> any ByteDuplex
@@ -27,6 +32,8 @@ package protocol StepSession: AnyObject, Sendable {
 }
 
 extension StepSession {
+    /// Knows no login.
+    package func loginFingerprint(forHost host: String) async throws -> Digest? { nil }
     /// Provides no tokens.
     package func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? { nil }
     package func judgeProxyRequest(_ url: String) async throws -> ProxyDecision? { nil }
@@ -44,6 +51,14 @@ package struct RegistryCredentials: Sendable, Hashable {
         self.username = username
         self.secret = secret
     }
+
+    /// Returns a hash that compares credentials without retaining them; nil if they are empty.
+    ///
+    /// Some registries take a token as the user name, with an empty password.
+    package func fingerprint(forHost host: String) -> Digest? {
+        guard !username.isEmpty || !secret.isEmpty else { return nil }
+        return Digest.of([host, username, secret].joined(separator: "\0").utf8)
+    }
 }
 
 /// The parameters of a registry's bearer challenge.
@@ -56,6 +71,8 @@ package struct RegistryTokenRequest: Sendable, Hashable {
     package var service: String
     /// Such as `repository:team/app:pull,push`.
     package var scopes: [String]
+    /// Whether a client without a login for the host provides no token, because the node can get an anonymous one.
+    package var needsLogin: Bool = false
 
     package init(host: String, realm: String, service: String, scopes: [String]) {
         self.host = host
@@ -71,11 +88,22 @@ package struct RegistryToken: Sendable, Hashable {
     package var text: String
     /// The validity period; 0 if unknown.
     package var lifetimeSeconds: Int64
+    /// The fingerprint of the login that it was issued to; only the node that the client is connected to knows it.
+    package var login: Digest?
 
     package init(text: String, lifetimeSeconds: Int64 = 0) {
         self.text = text
         self.lifetimeSeconds = lifetimeSeconds
     }
+}
+
+/// The values that node and client exchange in BuildKit's `Auth.GetTokenAuthority`, whose key is a login's fingerprint.
+package enum TokenAuthority {
+    /// The same at all nodes, so that they can compare fingerprints.
+    package static let salt: [UInt8] = Array("peerbuild: fingerprint of login.".utf8)
+    /// The key of a client without a login: the Ed25519 public key whose seed is HMAC-SHA256(`salt`, "").
+    package static let anonymousKey: Digest? = Digest(
+        "sha256:be4bcb598b30a9360e2d6afdb59495b89a5af0b5dfc14eb80fed79e42493f164")
 }
 
 /// An error that the client caused, so that retrying on another node is pointless.

@@ -1,5 +1,6 @@
 package import ClusterModel
 package import Interfaces
+package import OCI
 internal import Solver
 internal import Synchronization
 
@@ -22,6 +23,10 @@ package final class SharedSession: StepSession {
 
     package func credentials(forHost host: String) async throws -> RegistryCredentials? {
         try await first { try await $0.credentials(forHost: host) }
+    }
+
+    package func loginFingerprint(forHost host: String) async throws -> Digest? {
+        try await first { try await $0.loginFingerprint(forHost: host) }
     }
 
     /// The token of the first client that provides one.

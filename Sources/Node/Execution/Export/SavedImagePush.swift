@@ -1,4 +1,4 @@
-internal import Cluster
+package import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import Exporters
@@ -21,6 +21,12 @@ package struct SavedImagePush: Sendable {
     private let dialer: any PeerDialer
     private let index: any SavedImageIndex
     private let blobs: any SavedBlobReader
+    private let delegated: DelegatedSessions = DelegatedSessions()
+
+    /// The sessions of the pushes that holders run for this node.
+    private final class DelegatedSessions: Sendable {
+        let sessions: Mutex<[Requester: any StepSession]> = Mutex([:])
+    }
 
     package init(_ exports: PeerExportService, index: any SavedImageIndex, blobs: any SavedBlobReader) {
         runner = exports.runner
@@ -87,6 +93,11 @@ package struct SavedImagePush: Sendable {
 
     // MARK: Peer service
 
+    /// Returns the client's session to the holder that runs its push.
+    package func session(of requester: Requester) -> (any StepSession)? {
+        delegated.sessions.withLock { $0[requester] }
+    }
+
     func serve(_ message: Peerbuild_Peer_V1_ImagePushRequest, on stream: any PeerStream) async throws {
         let (scope, digest) = (try PeerMessage.scope(message.scope), try PeerMessage.digest(message.digest))
         try await stream.respond(for: "", span: "push a saved image from a holder") { progress in
@@ -98,8 +109,11 @@ package struct SavedImagePush: Sendable {
                 image, to: try Reference(parsing: message.destination),
                 clientScope: try PeerMessage.scope(message.clientScope))
             push.isInsecure = message.insecure
-            if !message.secret.isEmpty { push.credentials = .init(username: message.username, secret: message.secret) }
-            if !message.token.isEmpty { push.token = RegistryToken(text: message.token) }
+            if !message.session.isEmpty {
+                push.session = RemoteSession(
+                    requester: .build(BuildID(message.session)), coordinator: PeerID(rawValue: message.coordinator),
+                    dialer: dialer)
+            }
             try await runner.fetcher.charging(push.clientScope) {
                 try await upload(push, egress: PeerMessage.egress(message.egress)) { progress(ProgressStatus($0)) }
             }
@@ -108,15 +122,18 @@ package struct SavedImagePush: Sendable {
     }
 
     private func push(_ push: ImagePush, at peer: PeerID, _ progress: (String) -> Void) async throws {
+        let session: String = "push-" + UUID().uuidString
+        let requester: Requester = .build(BuildID(session))
+        delegated.sessions.withLock { $0[requester] = push.session }
+        defer { delegated.sessions.withLock { $0[requester] = nil } }
         let request = Peerbuild_Peer_V1_ImagePushRequest.with {
             $0.scope = push.image.scope.path
             $0.repository = push.image.repository
             $0.digest = Data(push.image.root.digest.bytes)
             $0.destination = push.destination.description
             $0.insecure = push.isInsecure
-            $0.username = push.credentials?.username ?? ""
-            $0.secret = push.credentials?.secret ?? ""
-            $0.token = push.token?.text ?? ""
+            $0.session = push.session == nil ? "" : session
+            $0.coordinator = dialer.selfID.rawValue
             $0.clientScope = push.clientScope.path
             $0.egress = PeerMessage.egress(runner.registry.egressRules(of: push.clientScope))
         }
@@ -132,9 +149,17 @@ private struct PushCredentials: CredentialSource {
 
     var scope: CacheScope { push.clientScope }
 
-    func credentials(forHost host: String) -> RegistryCredentials? { isDestination(host) ? push.credentials : nil }
+    func credentials(forHost host: String) async throws -> RegistryCredentials? {
+        isDestination(host) ? try await push.session?.credentials(forHost: host) : nil
+    }
 
-    func token(for request: RegistryTokenRequest) -> RegistryToken? { isDestination(request.host) ? push.token : nil }
+    func loginFingerprint(forHost host: String) async throws -> Digest? {
+        isDestination(host) ? try await push.session?.loginFingerprint(forHost: host) : nil
+    }
+
+    func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
+        isDestination(request.host) ? try await push.session?.registryToken(for: request) : nil
+    }
 
     private func isDestination(_ host: String) -> Bool {
         host == (push.destination.host == "docker.io" ? "registry-1.docker.io" : push.destination.host)

@@ -182,6 +182,9 @@ private struct RequesterCredentials: CredentialSource {
         }
     }
 
+    /// Unknown here: the default would ask for the password.
+    func loginFingerprint(forHost host: String) -> Digest? { nil }
+
     func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
         switch try await reply(to: .tokenRequest(PeerMessage.tokenRequest(request))) {
         case .token(let token): RegistryToken(text: token.text, lifetimeSeconds: Int64(token.lifetimeSeconds))

@@ -265,17 +265,10 @@ package final class RegistryImageSource: Sendable {
 
         var reference: Reference { repository.reference }
 
-        /// Returns the hashes of the session's credentials for the registry and its mirrors.
-        func credentialHashes() async throws -> Set<CredentialsHash> {
-            let all = RecordingCredentials(credentials)
-            for host in repository.hosts { _ = try await all.credentials(forHost: host) }
-            return all.credentialHashes
-        }
-
         /// Returns all that the build can present to the registry.
         func client() async throws -> ResolutionCache.Client {
             ResolutionCache.Client(
-                credentialHashes: try await credentialHashes(), scope: credentials.scope,
+                credentialHashes: try await repository.credentialHashes(), scope: credentials.scope,
                 hasNodeCredentials: repository.mayUseNodeCredentials)
         }
     }

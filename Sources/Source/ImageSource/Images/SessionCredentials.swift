@@ -1,6 +1,6 @@
 package import ClusterModel
 package import Interfaces
-internal import OCI
+package import OCI
 internal import Registry
 
 /// The registry credentials of a build's client; anonymous if the build has no session.
@@ -24,6 +24,10 @@ package struct SessionCredentials: CredentialSource {
 
     package func credentials(forHost host: String) async throws -> RegistryCredentials? {
         try await services?.credentials(forHost: host)
+    }
+
+    package func loginFingerprint(forHost host: String) async throws -> Digest? {
+        try await services?.loginFingerprint(forHost: host)
     }
 
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
