@@ -50,10 +50,10 @@ internal import Worker
     }
 
     @Test(arguments: [
-        ("", StepNetworkMode.host), ("--addr tcp://127.0.0.1:1234", .host), ("--oci-worker-net bridge", .bridge),
+        ("", StepNetworkMode.host), ("--addr tcp://127.0.0.1:1234", .automatic), ("--oci-worker-net bridge", .bridge),
         ("--addr unix:///a --addr tcp://0.0.0.0:1234 --insecure", .automatic), ("--cluster-key-file /key", .automatic),
     ])
-    func `steps share the network of a buildkitd that only its own machine can use`(
+    func `steps share the network of a buildkitd that has only Unix sockets`(
         line: String, mode: StepNetworkMode
     )
         throws

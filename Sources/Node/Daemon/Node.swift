@@ -69,6 +69,8 @@ package final class Node: Sendable {
 
     var selfID: PeerID { root.selfID }
     package var images: any SavedImageBackend { imageBackend }
+    /// Whether a step runs in the network namespace of this node.
+    package var hasHostNetworkSteps: Bool { status.steps.hasHostNetworkSteps }
     /// The advertised address, for messages.
     package var peerAddress: String { "\(peers.address)" }
 
@@ -169,7 +171,9 @@ package final class Node: Sendable {
             steps.capabilities,
             PortBlocker(
                 settings, peers: peers, steps: steps.containers, memberPorts: sources.memberPorts, logger: logger),
-            ExecutionService(executor: executor, dialer: cluster) { await own.solver.session(of: $0) },
+            ExecutionService(executor: executor, dialer: cluster) {
+                await own.solver.session(of: $0) ?? sources.imagePush.session(of: $0)
+            },
             ExportServer(exports: sources.exports, cachePush: CachePush(sources.exports), imagePush: sources.imagePush),
             SessionServer(session: { await own.solver.session(of: $0) }),
             own.contents,

@@ -37,9 +37,9 @@ struct DashboardCommand: AsyncParsableCommand {
                     + "or forward a node's HTTP port and name it with --url")
         }
         let page = base.hasSuffix("/") ? base : base + "/"
-        if !issued.required {
-            guard issued.scope != "/" else { return Terminal.printResult(page) }
-            Terminal.printError("warning: the node requires no client certificates, so \(page) shows all scopes")
+        if !issued.required, issued.scope != "/" {
+            Terminal.printError(
+                "warning: the node requires no client certificates, so \(page) shows all scopes to its other clients")
         }
         // Browsers send the fragment neither in requests nor as the referrer, so no server or proxy logs it.
         let token = issued.token.addingPercentEncoding(withAllowedCharacters: .alphanumerics.union(["_"])) ?? ""

@@ -5,6 +5,7 @@ internal import ControlAPI
 internal import Foundation
 internal import Interfaces
 internal import Protos
+internal import Sockets
 internal import Tasks
 
 /// `peerbuild connect`.
@@ -48,6 +49,12 @@ struct ConnectCommand: AsyncParsableCommand {
             "Run in the foreground on this Unix socket or loopback port, as a sidecar does", valueName: "address"))
     var listen: String?
 
+    @Option(
+        name: .customLong("allow-uid"),
+        help: ArgumentHelp(
+            "Admit this user on the port of --listen, besides root and the proxy's own; repeatable", valueName: "uid"))
+    var allowedUsers: [UInt32] = []
+
     @Flag(help: "Remove the builder, and end the proxy after its builds")
     var stop = false
 
@@ -90,6 +97,9 @@ struct ConnectCommand: AsyncParsableCommand {
     func validate() throws {
         guard name?.allSatisfy({ $0.isASCII && ($0.isLetter || $0.isNumber || "-_".contains($0)) }) != false, name != ""
         else { throw ValidationError("--name \(name ?? "") must consist of letters, digits, - and _") }
+        guard allowedUsers.isEmpty || (listen ?? "").hasPrefix("tcp://") else {
+            throw ValidationError("--allow-uid applies only to --listen tcp://…; a Unix socket has its file mode")
+        }
         guard login == nil || connection.tlsFlags.certificate == nil else {
             throw ValidationError("--login gets its own certificate; remove --tlscert and --tlskey")
         }
@@ -136,7 +146,13 @@ struct ConnectCommand: AsyncParsableCommand {
                 throw CommandError("\(error)".replacing("--addr", with: "--listen"))
             }
             Terminal.printError("peerbuild: listening on \(socket.address)")
-            try await proxy.serve(on: socket.descriptor)
+            guard case .tcp = address else { return try await proxy.serve(on: socket.descriptor) }
+            let gate: LoopbackGate = LoopbackGate(socketPaths: [], allowedUsers: Set(allowedUsers))
+            try await proxy.serve(on: socket.descriptor) { connection in
+                gate.refusal(of: connection).map {
+                    "permission denied: \($0); start `peerbuild connect` with --allow-uid"
+                }
+            }
         }
     }
 

@@ -66,7 +66,8 @@ struct BuildkitdArguments {
         // Several standalone builders may share the host's network, so they must not use a fixed port.
         values.set(\.cluster.bind, ["127.0.0.1:0"], origin: nil)
         // As with buildkitd, steps reach the services of their job on localhost. A builder for others keeps them isolated.
-        let isShared = given[\.api.addresses]?.texts.contains { !isLocal($0) } ?? false
+        // So does one with a port on loopback, where it could not tell its steps from clients in other containers.
+        let isShared = given[\.api.addresses]?.texts.contains { !$0.hasPrefix("unix://") } ?? false
         if !isShared, given.scopes.isEmpty { values.set(\.worker.networkMode, ["host"], origin: nil) }
         return values
     }
@@ -78,10 +79,6 @@ struct BuildkitdArguments {
             $0 == "/" ? nil : URL(fileURLWithPath: $0).deletingLastPathComponent().path
         }
         return parents.dropFirst().first { access($0, F_OK) == 0 }.map { access($0, W_OK) == 0 } ?? false
-    }
-
-    private static func isLocal(_ address: String) -> Bool {
-        ["unix://", "tcp://127.", "tcp://localhost:", "tcp://[::1]:"].contains(where: address.hasPrefix)
     }
 
     /// Creates the directories of the sockets with their parents, as buildkitd does; the server reports a failure.

@@ -64,8 +64,8 @@ struct ImageTokenCommand: AsyncParsableCommand {
         }
         if !issued.required, issued.scope != "/" || !repository.isEmpty {
             Terminal.printError(
-                "warning: the node requires no client certificates, so it asks for no password; most clients then "
-                    + "send none, and see all images of the root scope")
+                "warning: the node requires no client certificates, so it asks its own clients for no password; "
+                    + "most then send none, and see all images of the root scope")
         }
         switch format {
         case .text: Terminal.printResult(issued.token)

@@ -8,6 +8,7 @@ internal import GRPCTransport
 internal import HTTPServing
 internal import Interfaces
 internal import Logging
+internal import Sockets
 
 /// A node's HTTP port.
 ///
@@ -62,6 +63,21 @@ struct HTTPPort {
 
     var hasTLS: Bool { access.hasTLS }
 
+    /// On loopback, builds and images need a token, or access to the node's socket.
+    private func screening(_ running: RunningNode) -> HTTPServer.Screening? {
+        guard case .loopback = access, let gate = running.gate else { return nil }
+        return HTTPServer.Screening { [api = running.server] request in
+            api.lacksToken(path: request.path, authorization: request.headers["authorization"])
+        } denial: { request, connection in
+            guard let reason = gate.refusal(of: connection) else { return nil }
+            guard Routes.registryPaths.contains(request.path) else {
+                return .text("\(reason); open a link from `peerbuild dashboard`", status: 403)
+            }
+            return Routes.registryPaths.failure(
+                "\(reason); log in with the output of `peerbuild image token` as the password", 401)
+        }
+    }
+
     /// Starts serving requests.
     func serve(_ running: RunningNode, logger: Logger) throws -> HTTPServer {
         let node = running.node
@@ -82,7 +98,7 @@ struct HTTPPort {
         }
         let server = try HTTPServer(
             listening: socket.descriptor, access: access, openPaths: AccessRules.openPaths,
-            passwordPaths: Routes.registryPaths, authorize: authorize,
+            passwordPaths: Routes.registryPaths, screening: screening(running), authorize: authorize,
             accounts: { [hasTLS, api = running.server] request in
                 api.account(
                     path: request.path, certificate: request.certificate,

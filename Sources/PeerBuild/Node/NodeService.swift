@@ -8,6 +8,7 @@ internal import HTTPServing
 internal import Interfaces
 internal import Logging
 internal import Rootless
+internal import Sockets
 internal import Worker
 
 extension NodeCommand {
@@ -79,11 +80,14 @@ extension NodeCommand {
 final class RunningNode: Sendable {
     let node: Node
     let server: APIServer
+    /// Decides who may use the ports on loopback without credentials; nil with `--insecure`, where everybody may.
+    let gate: LoopbackGate?
     private let tracing: Tracing?
     private let work: Task<Void, any Error>
     private let serving: Task<Void, any Error>
 
-    private init(node: Node, server: APIServer, tracing: Tracing?) {
+    private init(node: Node, server: APIServer, gate: LoopbackGate?, tracing: Tracing?) {
+        self.gate = gate
         self.tracing = tracing
         self.node = node
         self.server = server
@@ -106,16 +110,27 @@ final class RunningNode: Sendable {
                 isJoining: !configuration.cluster.join.isEmpty, logger)
         }
         let node = try await Node(configuration, logger: logger)
+        let socketPaths: [String] = configuration.api.addresses.compactMap { address in
+            if case .unix(let path) = address { path } else { nil }
+        }
+        let gate: LoopbackGate? =
+            configuration.api.isInsecure ? nil : LoopbackGate(socketPaths: socketPaths) { node.hasHostNetworkSteps }
+        let screening: @Sendable (Int32) -> String? = { connection in
+            gate?.refusal(of: connection).map {
+                "permission denied: \($0); use the node's Unix socket, or start the node with mutual TLS or --insecure"
+            }
+        }
         do {
             let server = try APIServer(
                 addresses: configuration.api.addresses, inherited: inherited, tls: configuration.api.tls,
+                screening: screening,
                 roles: configuration.roles, backend: node.builds, cache: node.cache,
                 history: node.history, cluster: node, builds: builds, running: node.history,
                 live: node.dashboard.cluster,
                 images: node.images, gate: node.admissionGate,
                 telemetry: APITelemetry(node: configuration.name, meters: node.meters, spans: node.spans),
                 isJoining: { node.isJoining }, logger: logger)
-            let running = RunningNode(node: node, server: server, tracing: tracing)
+            let running = RunningNode(node: node, server: server, gate: gate, tracing: tracing)
             let shown = server.addresses.map(\.description).joined(separator: ", ")
             logger.notice("node \(configuration.name) serves clients at \(shown) and peers at \(node.peerAddress)")
             return running

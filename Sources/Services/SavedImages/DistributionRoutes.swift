@@ -16,7 +16,9 @@ package struct DistributionRoutes: Sendable {
         let readOnly =
             "this registry is read-only; save an image with `peerbuild build --save`, or with a build that pushes "
             + "to a --registry-name of the cluster, and remove it with `peerbuild image rm`"
-        let codes: [Int: DistributionError.Code] = [403: .denied, 405: .unsupported, 429: .tooManyRequests]
+        let codes: [Int: DistributionError.Code] = [
+            401: .unauthorized, 403: .denied, 405: .unsupported, 429: .tooManyRequests,
+        ]
         return response(DistributionError(codes[status] ?? .unavailable, status == 405 ? readOnly : message))
     }
 

@@ -49,6 +49,21 @@ package final class HTTPServer: Sendable {
         }
     }
 
+    /// A check of the client at the other end of a connection, which is not repeated once it has passed.
+    package struct Screening: Sendable {
+        fileprivate let applies: @Sendable (HTTPServerRequest) -> Bool
+        fileprivate let denial: @Sendable (HTTPServerRequest, _ socket: Int32) -> HTTPServerResponse?
+
+        /// `denial` may block its thread.
+        package init(
+            of applies: @escaping @Sendable (HTTPServerRequest) -> Bool,
+            denial: @escaping @Sendable (HTTPServerRequest, _ socket: Int32) -> HTTPServerResponse?
+        ) {
+            self.applies = applies
+            self.denial = denial
+        }
+    }
+
     /// libmicrohttpd failed to start or to load the certificates.
     package struct StartError: Error, CustomStringConvertible {
         package let description: String
@@ -72,6 +87,7 @@ package final class HTTPServer: Sendable {
     private let openPaths: Set<String>
     private let passwordPaths: PasswordPaths?
     private let limits: HTTPServerLimits
+    private let screening: Screening?
     private let authorize: Authorizer?
     private let handler: Handler
     private let accounts: Accounts
@@ -87,7 +103,7 @@ package final class HTTPServer: Sendable {
     /// The caller must call `stop`. `openPaths` are served to all clients, regardless of `access` and `authorize`.
     package init(
         listening socket: Int32, access: Access, openPaths: Set<String> = [], passwordPaths: PasswordPaths? = nil,
-        limits: HTTPServerLimits = HTTPServerLimits(), authorize: Authorizer? = nil,
+        limits: HTTPServerLimits = HTTPServerLimits(), screening: Screening? = nil, authorize: Authorizer? = nil,
         accounts: @escaping Accounts = { _ in .root },
         handler: @escaping Handler
     ) throws(StartError) {
@@ -95,6 +111,7 @@ package final class HTTPServer: Sendable {
         self.openPaths = openPaths
         self.passwordPaths = passwordPaths
         self.limits = limits
+        self.screening = screening
         self.authorize = authorize
         self.accounts = accounts
         self.handler = handler
@@ -211,6 +228,10 @@ package final class HTTPServer: Sendable {
                 of: request,
                 "this node accepts only localhost and 127.0.0.1 as Host; for other names, start it with --http HOST:PORT",
                 status: 403)
+        }
+        if let screening, screening.applies(request), !connections.isScreened(connection) {
+            if let denial = screening.denial(request, peerbuild_http_socket(connection)) { return denial }
+            connections.markScreened(connection)
         }
         guard passwordPaths?.contains(request.path) != true else { return nil }
         let certificate = Self.certificate(of: connection)

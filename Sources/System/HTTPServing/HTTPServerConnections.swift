@@ -12,6 +12,7 @@ final class HTTPServerConnections: Sendable {
         let credentials: TLSCredentials?
         var isEvicted = false
         var isAnswering = false
+        var isScreened: Bool = false
     }
 
     private struct State {
@@ -65,6 +66,17 @@ final class HTTPServerConnections: Sendable {
             state.queue.remove(closed.entry)
             if closed.isEvicted { state.evicted -= 1 }
         }
+    }
+
+    /// Whether the connection has passed the server's `Screening`.
+    func isScreened(_ connection: OpaquePointer) -> Bool {
+        let key: Int = Int(bitPattern: connection)
+        return state.withLock { $0.open[key]?.isScreened ?? false }
+    }
+
+    func markScreened(_ connection: OpaquePointer) {
+        let key: Int = Int(bitPattern: connection)
+        state.withLock { $0.open[key]?.isScreened = true }
     }
 
     /// Closes the connections that have waited for their clients for the idle timeout; returns whether any is open.

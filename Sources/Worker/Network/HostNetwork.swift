@@ -64,14 +64,14 @@ package struct HostNetwork {
         return nil
     }
 
-    /// Enables IP forwarding in the calling thread's network namespace; returns the sysctls that were changed.
-    static func forward(v6: Bool) throws(SystemError) -> [String] {
-        var changed: [String] = []
-        if !isOn("ipv4/ip_forward") {
-            try write("1", "ipv4/ip_forward")
-            changed.append("net.ipv4.ip_forward=1")
-        }
-        guard v6, !isOn("ipv6/conf/all/forwarding") else { return changed }
+    /// Enables IP forwarding for all interfaces in the calling thread's network namespace.
+    static func forward(v6: Bool) throws(SystemError) {
+        if !isOn("ipv4/ip_forward") { try write("1", "ipv4/ip_forward") }
+        if v6, !isOn("ipv6/conf/all/forwarding") { try forwardIPv6() }
+    }
+
+    /// Enables IPv6 forwarding, which Linux has only for all interfaces at once.
+    static func forwardIPv6() throws(SystemError) {
         // With forwarding on, the kernel ignores router advertisements unless accept_ra is 2 (kernel documentation,
         // ip-sysctl), and the host would lose its default route.
         for interface in DirectoryListing.names(settings + "ipv6/conf") ?? [] {
@@ -79,12 +79,17 @@ package struct HostNetwork {
             if isOn(name) { try write("2", name) }
         }
         try write("1", "ipv6/conf/all/forwarding")
-        return changed + ["net.ipv6.conf.all.forwarding=1"]
     }
 
-    private static func isOn(_ name: String) -> Bool { FileDescriptor.text(at: settings + name)?.first == "1" }
+    /// Returns the names of all interfaces, by their index.
+    static func interfaces() -> [UInt32: String] {
+        let names: [String] = DirectoryListing.names(settings + "ipv4/conf") ?? []
+        return Dictionary(names.map { (if_nametoindex($0), $0) }.filter { $0.0 != 0 }) { first, _ in first }
+    }
 
-    private static func write(_ value: String, _ name: String) throws(SystemError) {
+    static func isOn(_ name: String) -> Bool { FileDescriptor.text(at: settings + name)?.first == "1" }
+
+    static func write(_ value: String, _ name: String) throws(SystemError) {
         try FileDescriptor.open(settings + name, O_WRONLY).writeAll(Array(value.utf8), name: settings + name)
     }
 

@@ -67,6 +67,9 @@ final class NetworkPool: Sendable {
         /// The last problem that was reported to the operator.
         var reported: String?
 
+        /// The number of steps in the node's network namespace.
+        var hostLeases: Int = 0
+
         /// Whether the refill thread has namespaces to check or create.
         var needsRefill: Bool { !returned.isEmpty || ready.count(where: \.scope.isRoot) < NetworkPool.readyMin }
     }
@@ -106,6 +109,9 @@ final class NetworkPool: Sendable {
         )
     }
 
+    /// Whether a step runs in the node's network namespace.
+    var hasHostLeases: Bool { state.withLock { $0.hostLeases > 0 } }
+
     /// Whether the router has been created.
     var isActive: Bool { state.withLock { $0.router != nil } }
 
@@ -118,6 +124,7 @@ final class NetworkPool: Sendable {
     struct Lease: Sendable {
         fileprivate let networks: NetworkPool
         fileprivate let connecting: BlockingThread.Pending<Result<Connection, any Error>>
+        fileprivate let isOnHost: Bool
         fileprivate let isReusable: Bool
         fileprivate let scope: CacheScope
 
@@ -126,6 +133,7 @@ final class NetworkPool: Sendable {
 
         /// Returns the network to the pool; all processes of the step must have exited.
         func end() {
+            if isOnHost { networks.state.withLock { $0.hostLeases -= 1 } }
             guard case .success(.own(let network, let router)) = connecting.wait(), isReusable else { return }
             networks.state.withLock { $0.returned.append(Idle(network: network, scope: scope)) }
             networks.fill(router)
@@ -134,10 +142,12 @@ final class NetworkPool: Sendable {
 
     /// Starts to acquire a network; with `isReusable`, a later step may get it if this one sends nothing.
     func acquire(_ mode: Pb_NetMode, in scope: CacheScope, isReusable: Bool) -> Lease {
+        let isOnHost: Bool = mode == .host || (mode == .unset && settings.mode == .host)
+        if isOnHost { state.withLock { $0.hostLeases += 1 } }
         let connecting = BlockingThread.begin { [self] in
             Result<Connection, any Error> { try connect(mode, in: scope) }
         }
-        return Lease(networks: self, connecting: connecting, isReusable: isReusable, scope: scope)
+        return Lease(networks: self, connecting: connecting, isOnHost: isOnHost, isReusable: isReusable, scope: scope)
     }
 
     private func connect(_ mode: Pb_NetMode, in scope: CacheScope) throws -> Connection {

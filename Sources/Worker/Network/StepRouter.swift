@@ -10,7 +10,7 @@ internal import Tasks
 ///
 /// It blocks traffic from steps to each other and to nodes. No other firewall has rules in it, and it disappears when
 /// the node's process exits for any reason. The host gets one interface, one nftables table, and rules for that
-/// interface in its `HostFirewall`. A rootless node adds none of these and uses a `RootlessUplink`.
+/// interface in its `HostFirewall`, and follows a `ForwardingPlan`. A rootless node adds none of these and uses a `RootlessUplink`.
 final class StepRouter: Sendable {
     /// The candidate subnets, which avoid the defaults of clouds, Docker, Kubernetes and Podman.
     static let ranges = (0..<256).compactMap { IPv4Subnet("10.\(112 + $0 / 16).\($0 % 16 * 16).0/20") }
@@ -26,6 +26,7 @@ final class StepRouter: Sendable {
     private let nft: NetworkTool
     private let router: NetworkNamespace
     private let firewall: HostFirewall
+    private let forwarding: HostForwarding
     private let notice: @Sendable (String) -> Void
     /// Nil unless the node is rootless.
     private let uplink: RootlessUplink?
@@ -45,6 +46,8 @@ final class StepRouter: Sendable {
         self.router = router
         self.scripts = scripts
         firewall = HostFirewall(interface: scripts.interface, nft: nft)
+        forwarding = try HostForwarding(
+            interface: scripts.interface, needsIPv6: scripts.hasIPv6, nft: nft, notice: settings.notice)
         notice = settings.notice
         let local = HostNetwork.addresses()
         blocked = Mutex((ports, local))
@@ -52,7 +55,7 @@ final class StepRouter: Sendable {
         let rules = [RouterScripts.routerRules] + RouterScripts.blockingRules(addresses: settings.blockedAddresses)
         if uplink != nil {
             try router.run {
-                _ = try HostNetwork.forward(v6: scripts.hasIPv6)
+                try HostNetwork.forward(v6: scripts.hasIPv6)
                 try nft.run(rules + [RootlessUplink.rules] + Self.blockingRules(ports, local))
             }
             return
@@ -61,19 +64,18 @@ final class StepRouter: Sendable {
             // `nft` starts slowly, so run these in parallel.
             let hiding = BlockingThread.begin { Result<String, any Error> { try nft.run(scripts.hostRules) } }
             let opening = BlockingThread.begin { [self] in openFirewall() }
+            let limiting = BlockingThread.begin { [forwarding] in Result<Void, any Error> { try forwarding.start() } }
             let routing = Result<Void, any Error> {
                 try router.run {
-                    _ = try HostNetwork.forward(v6: scripts.hasIPv6)
+                    try HostNetwork.forward(v6: scripts.hasIPv6)
                     try nft.run(rules + Self.blockingRules(ports, local))
                 }
             }
             _ = opening.wait()
+            let limited: Result<Void, any Error> = limiting.wait()
             _ = try hiding.wait().get()
             try routing.get()
-            let changed = try HostNetwork.forward(v6: scripts.hasIPv6)
-            if !changed.isEmpty {
-                settings.notice("steps need IP forwarding: \(changed.joined(separator: " ")) was set")
-            }
+            try limited.get()
         } catch {
             close()
             throw error
@@ -230,6 +232,7 @@ final class StepRouter: Sendable {
         for relay in relays.withLock({ Array($0.values) }) { relay.stop() }
         if let uplink { return uplink.stop() }
         _ = try? ip.run(["link delete \(scripts.interface)"])
+        forwarding.stop()
         removeOrphanedTables()
         firewall.removeOrphanedRules()
     }

@@ -69,6 +69,9 @@ package final class ContainerExecutor: Sendable {
         try await BlockingThread.run { [networks] in try networks.block(ports) }
     }
 
+    /// Whether a step runs in the node's network namespace.
+    package var hasHostNetworkSteps: Bool { networks.hasHostLeases }
+
     /// Updates the blocked ports if the host's addresses have changed.
     package func refreshBlockedPorts() async throws {
         guard networks.isActive else { return }

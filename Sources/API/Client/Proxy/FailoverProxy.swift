@@ -39,9 +39,12 @@ package final class FailoverProxy: Sendable {
     }
 
     /// Takes ownership of a listening socket, and serves it until the task is cancelled.
-    package func serve(on descriptor: Int32) async throws {
+    ///
+    /// `screening` returns why the client of an accepted socket is refused.
+    package func serve(on descriptor: Int32, screening: (@Sendable (Int32) -> String?)? = nil) async throws {
         let (arrivals, arrived) = AsyncStream.makeStream(of: (ProxiedClient, CallerConnection).self)
-        let server = try HTTP2ServerTransport(listening: descriptor, tls: nil, limits: Self.limits)
+        let server = try HTTP2ServerTransport(
+            listening: descriptor, tls: nil, limits: Self.limits, screening: screening)
         try await firstToEnd {
             try await server.serve { call in
                 let client = self.clients.withLock { clients in

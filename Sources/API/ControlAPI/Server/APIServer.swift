@@ -53,9 +53,11 @@ package final class APIServer: Sendable {
     ///
     /// TLS applies only to TCP; the file mode controls access to a Unix socket. Without `running`, clients can attach
     /// only to this server's builds. The health service reports `NOT_SERVING` while `isJoining` returns true.
+    /// `screening` returns why a client is refused on a loopback port that asks for no certificate.
     package init(
         addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
-        tls: APITLS?, roles: RoleMapping = RoleMapping(), backend: any BuildBackend, cache: any LocalCache,
+        tls: APITLS?, screening: (@Sendable (_ socket: Int32) -> String?)? = nil, roles: RoleMapping = RoleMapping(),
+        backend: any BuildBackend, cache: any LocalCache,
         history: any BuildHistory, cluster: any ClusterView, builds: BuildRegistry = BuildRegistry(),
         running: (any ClusterBuilds)? = nil,
         live: (any DashboardStream)? = nil, images: (any SavedImageBackend)? = nil,
@@ -80,7 +82,10 @@ package final class APIServer: Sendable {
             for address in addresses {
                 let socket = try inherited.socket(at: address)
                 sockets.append(socket)
-                transports.append(try Self.transport(on: socket, secured, handshakes, authorizer, accounts))
+                let isScreened: Bool = address.isLocal && tls?.authority == nil
+                transports.append(
+                    try Self.transport(
+                        on: socket, secured, isScreened ? screening : nil, handshakes, authorizer, accounts))
             }
         } catch {
             for socket in sockets { socket.removeName() }
@@ -104,7 +109,7 @@ package final class APIServer: Sendable {
                 history: history, local: builds, cluster: running, nodes: cluster, live: live, gate: gate,
                 shutdown: shutdown,
                 backend: backend, authorizer: authorizer, images: images?.index),
-            ImagesService(images: images, shutdown: shutdown, authorizer: authorizer),
+            ImagesService(images: images, sessions: sessions, shutdown: shutdown, authorizer: authorizer),
         ]
         if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }
         services.append(HealthService(beside: services, gate: gate, isJoining: isJoining))
@@ -156,6 +161,12 @@ package final class APIServer: Sendable {
                 + (AccessRules.dashboardPaths.contains(path) ? ", or a dashboard link" : "")
         }
         return authorizer.denial(of: path, needing: role, by: authorizer.roles.identity(of: described), from: address)
+    }
+
+    /// Whether a request on the HTTP port is for builds or images, and has no token by which it could be judged.
+    package func lacksToken(path: String, authorization: String?) -> Bool {
+        guard let role = AccessRules.role(forPath: path), role > .metrics else { return false }
+        return ClientAuthorizer.token(for: path, in: authorization) == nil
     }
 
     /// Returns the builds that an allowed request on the HTTP port may see.
@@ -270,7 +281,8 @@ package final class APIServer: Sendable {
 
     /// The socket belongs to the transport, which closes it.
     private static func transport(
-        on socket: ListeningSocket, _ tls: CurrentTLS?, _ handshakes: HandshakeLog, _ authorizer: ClientAuthorizer,
+        on socket: ListeningSocket, _ tls: CurrentTLS?, _ screening: HTTP2ServerTransport.Screening?,
+        _ handshakes: HandshakeLog, _ authorizer: ClientAuthorizer,
         _ accounts: @escaping HTTP2ServerTransport.Accounts
     ) throws(APIServerError) -> HTTP2ServerTransport {
         let isTCP = if case .tcp = socket.address { true } else { false }
@@ -285,7 +297,7 @@ package final class APIServer: Sendable {
                     try await authorizer.cluster.waitUntilRevoked(authorizer.roles.identity(of: certificate).name)
                     try await Task.sleep(for: revocationGracePeriod)
                 },
-                accounts: accounts,
+                screening: isTCP ? screening : nil, accounts: accounts,
                 observer: { event, client, reason in
                     let isDenial = event == HTTP2ServerTransport.handshakeFailure
                     handshakes.log(event, client: client, reason: reason, denying: isDenial ? "TLS" : nil)

@@ -9,6 +9,8 @@ internal import Tasks
 package final class HTTP2ServerTransport: ServerTransport {
     /// The observer's event for a client that TLS has rejected.
     package static let handshakeFailure = "TLS handshake failed"
+    /// The observer's event for a call of a client that the `Screening` has refused.
+    package static let refusedClient: String = "local client refused"
 
     package typealias Bytes = [UInt8]
 
@@ -38,6 +40,7 @@ package final class HTTP2ServerTransport: ServerTransport {
     private let poller: SocketPoller?
     private let limits: HTTP2Limits
     private let lifetime: Lifetime?
+    private let screening: Screening?
     private let observer: Observer
     private let accounts: Accounts
     private let table: ConnectionTable
@@ -48,6 +51,8 @@ package final class HTTP2ServerTransport: ServerTransport {
     package typealias TLSProvider = @Sendable () -> TLSContext
     /// Returns when the connection of the client with a certificate must be closed; throws if the task is cancelled.
     package typealias Lifetime = @Sendable (ClientCertificate) async throws -> Void
+    /// Returns why the client of an accepted socket gets nothing but health checks, or nil; may block its thread.
+    package typealias Screening = @Sendable (_ socket: Int32) -> String?
     /// Receives a connection event, the client's address, and the reason.
     package typealias Observer = @Sendable (_ event: String, _ client: String, _ reason: String) -> Void
 
@@ -59,7 +64,7 @@ package final class HTTP2ServerTransport: ServerTransport {
     /// A socket that `isShared` with another process keeps listening there after the transport stops.
     package init(
         listening descriptor: Int32, isShared: Bool = false, tls: TLSProvider?, limits: HTTP2Limits = HTTP2Limits(),
-        lifetime: Lifetime? = nil,
+        lifetime: Lifetime? = nil, screening: Screening? = nil,
         accounts: @escaping Accounts = { _ in (.root, .unlimited) }, observer: @escaping Observer = { _, _, _ in }
     ) throws(SocketError) {
         let poller = try SocketPoller()
@@ -67,6 +72,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         source = .listener(try Socket(descriptor, on: poller, isShared: isShared), tls)
         self.limits = limits
         self.lifetime = lifetime
+        self.screening = screening
         self.accounts = accounts
         self.observer = observer
         table = ConnectionTable(limits, observer: observer)
@@ -78,6 +84,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         poller = nil
         limits = tunnel.connection.limits
         lifetime = nil
+        screening = nil
         accounts = { _ in (.root, .unlimited) }
         observer = { _, _, _ in }
         table = ConnectionTable(tunnel.connection.limits) { _, _, _ in }
@@ -146,6 +153,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         }
         socket.enableKeepalive()
         let peer = socket.peerName
+        let refusal: String? = await refusal(of: socket)
         let channel = tls.map { TLSChannel(socket, $0(), name: nil) }
         if let channel { guard await performHandshake(channel, with: peer) else { return } }
         let certificate = channel?.peerCertificate
@@ -169,12 +177,24 @@ package final class HTTP2ServerTransport: ServerTransport {
             group.addTask {
                 if let channel { await connection.run(over: channel) } else { await connection.run(over: socket) }
             }
-            await serve(connection, peer: peer) { [table] stream, context in
+            await serve(connection, peer: peer) { [table, observer] stream, context in
+                if let refusal, context.descriptor.service.fullyQualifiedService != "grpc.health.v1.Health" {
+                    observer(Self.refusedClient, peer, "it has no access to the socket")
+                    guard let call = context.transportSpecific as? CallerConnection else { return }
+                    return call.connection.finish(call.state, Status(code: .permissionDenied, message: refusal), [:])
+                }
                 guard table.establish(entry, for: account) else { return socket.close() }
                 activity.add(calls: 1)
                 await handler(stream, context)
                 activity.add(calls: -1)
             }
+        }
+    }
+
+    private func refusal(of socket: Socket) async -> String? {
+        guard let screening else { return nil }
+        do { return try await BlockingThread.run { screening(socket.descriptor) } } catch {
+            return "the client could not be identified: \(error)"
         }
     }
 
