@@ -171,11 +171,9 @@ package final class Node: Sendable {
             steps.capabilities,
             PortBlocker(
                 settings, peers: peers, steps: steps.containers, memberPorts: sources.memberPorts, logger: logger),
-            ExecutionService(executor: executor, dialer: cluster) {
-                await own.solver.session(of: $0) ?? sources.imagePush.session(of: $0)
-            },
+            ExecutionService(executor: executor, dialer: cluster) { await own.solver.session(of: $0) },
             ExportServer(exports: sources.exports, cachePush: CachePush(sources.exports), imagePush: sources.imagePush),
-            SessionServer(session: { await own.solver.session(of: $0) }),
+            SessionServer { await own.solver.session(of: $0) ?? sources.imagePush.session(of: $0) },
             own.contents,
             own.scheduler,
             BackgroundTask { await own.scheduler.persistProfiles(in: stores.root, logger: logger) },

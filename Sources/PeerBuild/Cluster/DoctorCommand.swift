@@ -91,12 +91,13 @@ struct DoctorCommand: AsyncParsableCommand {
             check = .configuration
             let loaded = try load(environment)
             check = .key
-            let configuration = try loaded.configuration.prepared()
+            var configuration = try loaded.configuration.prepared()
             let source = loaded.files.isEmpty ? "no file" : loaded.files.joined(separator: ", ")
             let warnings = loaded.warnings.map {
                 Finding(.warning, .configuration, $0, remedy: "see docs/how-to/deploy/migrate.md")
             }
             let silent = Logger(label: "doctor") { _ in SwiftLogNoOpLogHandler() }
+            configuration.process.accountKey = try AccountKey.load(for: configuration, logger: silent)
             return ([Finding(.ok, .configuration, "valid (\(source))")] + warnings).map { $0.at(configuration.name) }
                 + (await MachineDiagnosis.run(configuration, logger: silent))
         } catch {

@@ -1,4 +1,5 @@
 internal import ClusterKeys
+internal import Daemon
 internal import Foundation
 internal import Logging
 internal import Rootless
@@ -11,10 +12,11 @@ enum AccountKey {
     /// Beside the default root directory, so that it does not depend on a node's settings.
     private static let path: String = (UserDirectories.current?.root ?? "/var/lib/peerbuild") + "-account.key"
 
-    /// Returns the key, which the account's first node creates.
+    /// Returns the key, which the account's first node creates; nil for a node with a key file.
     ///
-    /// Without a place for it, as in a read-only container, the result is nil, and the node can only run alone.
-    static func load(isJoining: Bool, _ logger: Logger) throws -> ClusterKey? {
+    /// It is also nil without a place for it, as in a read-only container, where the node can only run alone.
+    static func load(for configuration: NodeConfiguration, logger: Logger) throws -> ClusterKey? {
+        guard configuration.process.keys == nil else { return nil }
         try? FileManager.default.createDirectory(
             at: URL(fileURLWithPath: path).deletingLastPathComponent(), withIntermediateDirectories: true,
             attributes: [.posixPermissions: 0o700])
@@ -22,7 +24,9 @@ enum AccountKey {
             return try ClusterKeyRing.loadOrCreate(file: path).primary
         } catch SodiumError.file(_, _, _, let reason) {
             let problem: String = "this account's cluster key \(path) cannot be used (\(reason))"
-            if isJoining { throw CommandError("--join: \(problem); give the nodes a --cluster-key-file") }
+            guard configuration.cluster.join.isEmpty else {
+                throw CommandError("--join: \(problem); give the nodes a --cluster-key-file")
+            }
             logger.info("\(problem), so no other node can join; a cluster needs --cluster-key-file")
             return nil
         }

@@ -105,10 +105,7 @@ final class RunningNode: Sendable {
         configuration.process.makeProxyAuthority = { try ProxyAuthority.generate() }
         let builds = BuildRegistry(scopes: configuration.scopes)
         configuration.process.runningBuilds = builds
-        if configuration.process.keys == nil {
-            configuration.process.accountKey = try AccountKey.load(
-                isJoining: !configuration.cluster.join.isEmpty, logger)
-        }
+        configuration.process.accountKey = try AccountKey.load(for: configuration, logger: logger)
         let node = try await Node(configuration, logger: logger)
         let socketPaths: [String] = configuration.api.addresses.compactMap { address in
             if case .unix(let path) = address { path } else { nil }

@@ -135,7 +135,7 @@ package final class SignInService: NodeComponent {
 
     private func signOut(_ http: HTTPServerRequest) async throws(LoginError) -> HTTPServerResponse {
         let text = String(http.headers["authorization"]?.split(separator: " ").last ?? "")
-        guard let token = tokens.verify(text, for: .dashboard, at: UInt64(now)), let key = token.signIn else {
+        guard let token = tokens.verify(text, for: .dashboard), let key = token.signIn else {
             throw .denied("the request has no token of a sign-in")
         }
         await spread(await map.update { _ in [SignInRecord(key: key, name: token.name, expiry: token.expiry).ended] })

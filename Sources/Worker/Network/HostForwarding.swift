@@ -16,7 +16,7 @@ final class HostForwarding: Sendable {
     private static let pollsPerTableCheck: Int = 15
     /// Five seconds in all. Any account can hold the lock, so a node does not wait longer.
     private static let lockAttemptsMax: Int = 500
-    private static let lockRetryMicroseconds: UInt32 = 10_000
+    private static let lockRetryMilliseconds: Int32 = 10
 
     private struct State {
         /// The machine after the last update.
@@ -136,7 +136,7 @@ final class HostForwarding: Sendable {
             let namespace: FileDescriptor = try FileDescriptor.open("/proc/thread-self/ns/net", O_RDONLY)
             for _ in 0..<Self.lockAttemptsMax {
                 guard flock(namespace.number, LOCK_EX | LOCK_NB) != 0, errno == EWOULDBLOCK else { break }
-                usleep(Self.lockRetryMicroseconds)
+                poll(nil, 0, Self.lockRetryMilliseconds)
             }
             defer { flock(namespace.number, LOCK_UN) }
             try body(&state)

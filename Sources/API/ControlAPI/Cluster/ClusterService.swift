@@ -108,7 +108,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
             case .install: .install(request.key)
             case .use: .use(request.key)
             case .remove: .remove(request.key)
-            case .rotate: .rotate
+            case .rotate: .rotate(request.key.isEmpty ? nil : request.key)
             case .UNRECOGNIZED(let number):
                 throw RPCError(code: .invalidArgument, message: "key action \(number) is not known to this node")
             }

@@ -104,7 +104,7 @@ package nonisolated struct Peerbuild_V1_KeysRequest: Sendable {
 
   package var action: Peerbuild_V1_KeysRequest.Action = .list
 
-  /// Base64 of 32 bytes to install; first digits of a fingerprint to use or remove.
+  /// Base64 of 32 bytes to install or, optionally, to rotate to; first digits of a fingerprint to use or remove.
   package var key: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()

@@ -105,8 +105,8 @@ package enum KeyChange: Sendable {
     /// Encrypts with the key that has this fingerprint prefix.
     case use(String)
     case remove(String)
-    /// Encrypts with a new key and retires all others.
-    case rotate
+    /// Encrypts with this key, or else with a new one, and retires all others.
+    case rotate(String?)
 }
 
 /// The placement of each vertex of a build, with its reasons.

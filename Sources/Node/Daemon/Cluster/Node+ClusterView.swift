@@ -79,7 +79,7 @@ extension Node: ClusterView {
     }
 
     package func verifyToken(_ text: String, for purpose: AccessToken.Purpose) -> AccessToken? {
-        peers.tokens.verify(text, for: purpose, at: PeerLinks.unixSeconds).flatMap { signIns.hasEnded($0) ? nil : $0 }
+        peers.tokens.verify(text, for: purpose).flatMap { signIns.hasEnded($0) ? nil : $0 }
     }
 
     package func dashboardURL(isClientRemote: Bool) async -> String? {

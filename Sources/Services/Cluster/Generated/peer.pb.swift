@@ -9,7 +9,7 @@
 //   https://github.com/apple/swift-protobuf/
 
 /// The messages of the peer services. One stream is one call: the stream names the service, and its first message is the
-/// request. Digests are 32 raw bytes. From release 0.2.0 on, never reuse a field number or change its meaning.
+/// request. Digests are 32 raw bytes. Never reuse a field number or change its meaning.
 
 #if canImport(FoundationEssentials)
 package import FoundationEssentials
@@ -1320,7 +1320,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
-  /// See `MountRequirements` in ClusterModel. Version 0.2.0 does not send it, and must not run steps with cache mounts here.
+  /// See `MountRequirements` in ClusterModel.
   package nonisolated struct Mounts: Sendable {
     // SwiftProtobuf.Message conformance is added in an extension below. See the
     // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -2628,15 +2628,6 @@ package nonisolated struct Peerbuild_Peer_V1_LiveRequest: Sendable {
     set {request = .watch(newValue)}
   }
 
-  /// Queries the run times of cached steps.
-  package var costs: Peerbuild_Peer_V1_LiveRequest.Costs {
-    get {
-      if case .costs(let v)? = request {return v}
-      return Peerbuild_Peer_V1_LiveRequest.Costs()
-    }
-    set {request = .costs(newValue)}
-  }
-
   /// Queries the URL of the peer's dashboard.
   package var address: Bool {
     get {
@@ -2651,23 +2642,9 @@ package nonisolated struct Peerbuild_Peer_V1_LiveRequest: Sendable {
   package nonisolated enum OneOf_Request: Equatable, Sendable {
     /// Subscribes to the peer's dashboard items. Each reply is one byte (1: full table, 0: changes), then lines of text.
     case watch(Bool)
-    /// Queries the run times of cached steps.
-    case costs(Peerbuild_Peer_V1_LiveRequest.Costs)
     /// Queries the URL of the peer's dashboard.
     case address(Bool)
 
-  }
-
-  package nonisolated struct Costs: Sendable {
-    // SwiftProtobuf.Message conformance is added in an extension below. See the
-    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-    // methods supported on all messages.
-
-    package var keys: [Data] = []
-
-    package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-    package init() {}
   }
 
   package init() {}
@@ -2677,9 +2654,6 @@ package nonisolated struct Peerbuild_Peer_V1_LiveResponse: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
-
-  /// One per key; 0 if unknown.
-  package var milliseconds: [UInt32] = []
 
   /// Empty if the peer serves no dashboard.
   package var address: String = String()
@@ -2796,7 +2770,7 @@ package nonisolated struct Peerbuild_Peer_V1_HistoryRequest: Sendable {
     set {request = .reserve(newValue)}
   }
 
-  /// The error of a build that `cancel` ends. Nodes before 0.4.0 neither send nor read it.
+  /// The error of a build that `cancel` ends.
   package var reason: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -7955,7 +7929,7 @@ nonisolated extension Peerbuild_Peer_V1_ContextResponse: SwiftProtobuf.Message, 
 
 nonisolated extension Peerbuild_Peer_V1_LiveRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".LiveRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}watch\0\u{1}costs\0\u{1}address\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}watch\0\u{2}\u{2}address\0\u{c}\u{2}\u{1}")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -7969,19 +7943,6 @@ nonisolated extension Peerbuild_Peer_V1_LiveRequest: SwiftProtobuf.Message, Swif
         if let v = v {
           if self.request != nil {try decoder.handleConflictingOneOf()}
           self.request = .watch(v)
-        }
-      }()
-      case 2: try {
-        var v: Peerbuild_Peer_V1_LiveRequest.Costs?
-        var hadOneofValue = false
-        if let current = self.request {
-          hadOneofValue = true
-          if case .costs(let m) = current {v = m}
-        }
-        try decoder.decodeSingularMessageField(value: &v)
-        if let v = v {
-          if hadOneofValue {try decoder.handleConflictingOneOf()}
-          self.request = .costs(v)
         }
       }()
       case 3: try {
@@ -8007,10 +7968,6 @@ nonisolated extension Peerbuild_Peer_V1_LiveRequest: SwiftProtobuf.Message, Swif
       guard case .watch(let v)? = self.request else { preconditionFailure() }
       try visitor.visitSingularBoolField(value: v, fieldNumber: 1)
     }()
-    case .costs?: try {
-      guard case .costs(let v)? = self.request else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
-    }()
     case .address?: try {
       guard case .address(let v)? = self.request else { preconditionFailure() }
       try visitor.visitSingularBoolField(value: v, fieldNumber: 3)
@@ -8027,39 +7984,9 @@ nonisolated extension Peerbuild_Peer_V1_LiveRequest: SwiftProtobuf.Message, Swif
   }
 }
 
-nonisolated extension Peerbuild_Peer_V1_LiveRequest.Costs: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = Peerbuild_Peer_V1_LiveRequest.protoMessageName + ".Costs"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}keys\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeRepeatedBytesField(value: &self.keys) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.keys.isEmpty {
-      try visitor.visitRepeatedBytesField(value: self.keys, fieldNumber: 1)
-    }
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_LiveRequest.Costs, rhs: Peerbuild_Peer_V1_LiveRequest.Costs) -> Bool {
-    if lhs.keys != rhs.keys {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
 nonisolated extension Peerbuild_Peer_V1_LiveResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".LiveResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}milliseconds\0\u{1}address\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{2}\u{2}address\0\u{c}\u{1}\u{1}")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -8067,7 +7994,6 @@ nonisolated extension Peerbuild_Peer_V1_LiveResponse: SwiftProtobuf.Message, Swi
       // allocates stack space for every case branch when no optimizations are
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
-      case 1: try { try decoder.decodeRepeatedUInt32Field(value: &self.milliseconds) }()
       case 2: try { try decoder.decodeSingularStringField(value: &self.address) }()
       default: break
       }
@@ -8075,9 +8001,6 @@ nonisolated extension Peerbuild_Peer_V1_LiveResponse: SwiftProtobuf.Message, Swi
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.milliseconds.isEmpty {
-      try visitor.visitPackedUInt32Field(value: self.milliseconds, fieldNumber: 1)
-    }
     if !self.address.isEmpty {
       try visitor.visitSingularStringField(value: self.address, fieldNumber: 2)
     }
@@ -8085,7 +8008,6 @@ nonisolated extension Peerbuild_Peer_V1_LiveResponse: SwiftProtobuf.Message, Swi
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_LiveResponse, rhs: Peerbuild_Peer_V1_LiveResponse) -> Bool {
-    if lhs.milliseconds != rhs.milliseconds {return false}
     if lhs.address != rhs.address {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true

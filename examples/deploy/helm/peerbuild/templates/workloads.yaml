@@ -156,12 +156,12 @@ spec:
             {{- if or $isForTeams $hasSharedIssuer .roles.build .roles.read .roles.metrics }}
             - --default-role=none
             - --role-build=CN={{ $.Release.Name }}-client
-            {{- if ($.Values.login).enabled }}
+            {{- if or ($.Values.login).enabled (not $hasSharedIssuer) }}
             - --role-build=URI=peerbuild:client?*
+            {{- end }}
             {{- else if not (regexMatch "(?i)roles|[-_]role" (toJson (list .config .env .extraArgs))) }}
             {{- /* The chart's own pattern for metrics must not lock out the other clients. */}}
             - --default-role=build
-            {{- end }}
             {{- end }}
             {{- end }}
             {{- with ($.Values.dashboard).url }}
