@@ -39,15 +39,13 @@ extension EndToEnd {
 
             @discardableResult
             func run(on name: String, _ script: String) async throws -> String {
-                try await workspace.check(network.command(on: name, ["sh", "-ec", script]))
+                // A test's programs inherit blocked signals, and `wait` and `ping` need theirs.
+                try await workspace.check(network.command(on: name, ["env", "--default-signal", "sh", "-ec", script]))
             }
 
             /// Returns the addresses that answer a ping.
             func reached(_ addresses: [String] = inner, from name: String = "out") async throws -> [String] {
-                // The timeout of ping needs SIGALRM, which the programs of a test inherit blocked.
-                let pings: [String] = addresses.map {
-                    "timeout --foreground -s KILL 1 busybox ping -c 1 \($0) >/dev/null && echo \($0) &"
-                }
+                let pings: [String] = addresses.map { "busybox ping -c 1 -W 1 \($0) >/dev/null && echo \($0) &" }
                 let output: String = try await run(on: name, pings.joined(separator: " ") + " wait")
                 return addresses.filter(output.contains)
             }

@@ -64,7 +64,11 @@ final class HostForwarding: Sendable {
         try? exclusively { state in
             state.isStopped = true
             let names: [UInt32: String] = HostNetwork.interfaces()
-            guard !names.values.contains(where: RouterScripts.isOwn(interface:)) else { return }
+            // The interface of a firewall probe, whose name is longer, can outlive its node for a moment.
+            let hasOtherNodes: Bool = names.values.contains {
+                RouterScripts.isOwn(interface: $0) && $0.count == interface.count
+            }
+            guard !hasOtherNodes else { return }
             let installed: Restriction = try installedRestriction()
             let known: Restriction = Self.union(installed, state.restriction)
             let restriction: Restriction = ForwardingPlan(for: Self.machine(names), known: known, needsIPv6: false)

@@ -10,7 +10,8 @@ internal import Tasks
 ///
 /// It blocks traffic from steps to each other and to nodes. No other firewall has rules in it, and it disappears when
 /// the node's process exits for any reason. The host gets one interface, one nftables table, and rules for that
-/// interface in its `HostFirewall`, and follows a `ForwardingPlan`. A rootless node adds none of these and uses a `RootlessUplink`.
+/// interface in its `HostFirewall`, and follows a `ForwardingPlan`. A rootless node adds none of these and uses a
+/// `RootlessUplink`.
 final class StepRouter: Sendable {
     /// The candidate subnets, which avoid the defaults of clouds, Docker, Kubernetes and Podman.
     static let ranges = (0..<256).compactMap { IPv4Subnet("10.\(112 + $0 / 16).\($0 % 16 * 16).0/20") }
