@@ -86,10 +86,9 @@ extension EndToEnd {
                 let exposed = try workspace.write("[grpc]\naddress = [\"tcp://0.0.0.0:1234\"]\n" + tls, to: "b.toml")
                 let check = [try TestNode.binary(), "node", "--check-config", "--config", exposed]
                 let alone = try await workspace.run(check)
-                #expect(alone.status == 0 && alone.errors.contains("anyone who reaches"), "\(alone)")
-                let key = try await TestCluster.writeKey(in: workspace)
-                let member = try await workspace.run(check + ["--cluster-key-file", key])
-                #expect(member.status == 64 && member.errors.contains("reachable from other machines"), "\(member)")
+                #expect(alone.status == 64, "\(alone)")
+                #expect(alone.errors.contains("reachable from other machines"))
+                #expect(try await workspace.run(check + ["--insecure"]).status == 0)
             }
         }
 

@@ -101,13 +101,12 @@ internal import Worker
         #expect(read.configuration.worker.slots == 3 && read.warnings.isEmpty)
     }
 
-    @Test func `an unauthenticated TCP address gives a warning, or an error with a cluster key`() throws {
+    @Test func `an unauthenticated TCP address needs grpc.insecure`() throws {
         let text = "[grpc]\naddress = ['tcp://:1234']\n"
-        let read = try Self.read(text)
-        #expect(
-            read.configuration.api.addresses.map(\.description) == ["tcp://0.0.0.0:1234"] && read.warnings.count == 1)
-        #expect(throws: ConfigurationError.self) { try Self.read(text + "[cluster]\nkey-file = '/key'") }
-        #expect(throws: ConfigurationError.self) { try Self.read(text + "[http]\naddress = '0.0.0.0:80'") }
+        #expect(throws: ConfigurationError.self) { try Self.read(text) }
+        let read = try Self.read(text + "insecure = true")
+        #expect(read.configuration.api.addresses.map(\.description) == ["tcp://0.0.0.0:1234"])
+        #expect(throws: ConfigurationError.self) { try Self.read("[http]\naddress = '0.0.0.0:80'") }
     }
 
     @Test func `frontend images are restricted by repository, whatever the tag`() throws {

@@ -21,10 +21,6 @@ struct LoadedConfiguration {
     private(set) var values: SettingValues
     /// The configuration files that were read.
     let files: [String]
-    /// Whether a file asks for a client address without authentication.
-    ///
-    /// buildkitd allows that, so it is only a warning.
-    private(set) var allowsExposedClients = false
     private var problems: [String] = []
 
     var warnings: [String] { values.warnings }
@@ -121,17 +117,9 @@ struct LoadedConfiguration {
         }
         guard !api.authenticatesClients, !api.isInsecure else { return }
         let exposed = "is reachable from other machines: set --tlscacert, --tlscert and --tlskey, or --insecure"
-        let source = values[\.api.addresses]
-        let origin = source?.origin ?? "--addr"
+        let origin = values[\.api.addresses]?.origin ?? "--addr"
         for address in api.tcpAddresses where !address.isLoopback {
-            // In a cluster, the address would also expose the other nodes.
-            guard source?.isFromFile == true, configuration.cluster.keyFile == nil else {
-                problems.append("\(origin): \"tcp://\(address)\" \(exposed)")
-                continue
-            }
-            allowsExposedClients = true
-            values.warnings.append(
-                "\(origin): anyone who reaches tcp://\(address) can run builds; set ca, cert and key in [grpc.tls]")
+            problems.append("\(origin): \"tcp://\(address)\" \(exposed)")
         }
         if configuration.http.address.requested?.isLoopback == false { reject(\.http.address, exposed) }
     }

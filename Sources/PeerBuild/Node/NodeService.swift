@@ -31,7 +31,7 @@ extension NodeCommand {
         do {
             try APIAddress.checkExposure(
                 api.addresses, hasTLS: api.authenticatesClients,
-                allowsPlaintext: api.isInsecure || loaded.allowsExposedClients)
+                allowsPlaintext: api.isInsecure)
             let certificates = api.tls.map { CertificateWatcher($0) }
             let port = try HTTPPort(configuration)
             configuration.process.httpAddress = port?.address
