@@ -48,7 +48,7 @@ struct AccessTokenSignerTests {
         let own = signer(ring)
         let text = try own.sign(token, for: .pull)
         #expect(signer(ring, cluster: "other").verify(text, for: .pull) == nil)
-        #expect(try signer(ClusterKeyRing(primary: try .generate())).verify(text, for: .pull) == nil)
+        #expect(signer(ClusterKeyRing(primary: try .generate())).verify(text, for: .pull) == nil)
         // The last group of base64 has padding bits.
         for index in text.indices.dropLast(4) {
             var changed = text
@@ -59,7 +59,7 @@ struct AccessTokenSignerTests {
     }
 
     @Test func `a token is valid for one purpose, also with the prefix of the other`() throws {
-        let own = try signer(ClusterKeyRing(primary: try .generate()))
+        let own = signer(ClusterKeyRing(primary: try .generate()))
         let (pull, dashboard) = (try own.sign(token, for: .pull), try own.sign(token, for: .dashboard))
         #expect(own.verify(dashboard, for: .dashboard) == token)
         for text in [dashboard, "pbt1_" + dashboard.dropFirst(5)] {

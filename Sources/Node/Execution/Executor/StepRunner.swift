@@ -1,7 +1,7 @@
 package import ClusterCache
 package import ClusterModel
 package import Interfaces
-package import OCI
+internal import OCI
 package import Scheduler
 package import Solver
 package import Tasks

@@ -10,7 +10,7 @@ package import ImageSource
 package import Interfaces
 internal import LLB
 package import Logging
-package import OCI
+internal import OCI
 package import Scheduler
 internal import Snapshots
 package import Solver
