@@ -1,4 +1,3 @@
-internal import ClusterKeys
 internal import Daemon
 internal import Foundation
 internal import Logging

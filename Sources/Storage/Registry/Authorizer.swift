@@ -189,7 +189,9 @@ actor Authorizer {
 
 /// The hosts that have asked this node for Basic authentication, and so accept no token in place of a password.
 final class BasicAuthHosts: Sendable {
-    /// Clients choose the hosts. A forgotten one is learned again with its next challenge.
+    /// Clients choose the hosts.
+    ///
+    /// A forgotten one is learned again with its next challenge.
     private static let countMax: Int = 1024
 
     private let hosts: Mutex<Set<String>> = Mutex([])

@@ -58,7 +58,9 @@ package struct KeyRing<Key: RingKey>: Sendable {
     ///
     /// It derives from the cluster's first key and survives rotations, so that digests stay comparable.
     package private(set) var mapKey: [UInt8]
-    /// The nodes that a retired key admits: the members known where it was removed. Empty without a retired key.
+    /// The nodes that a retired key admits: the members known where it was removed.
+    ///
+    /// Empty without a retired key.
     package private(set) var formerMembers: Set<PeerID>
 
     /// Creates a ring of at least one entry; each retired entry must be listed in `removed`.

@@ -46,7 +46,9 @@ struct ForwardingPlan: Sendable, Hashable {
 }
 
 extension ForwardingPlan.Restriction {
-    /// All nodes of a machine share the table. It outlives a killed node, as the sysctls do.
+    /// All nodes of a machine share the table.
+    ///
+    /// It outlives a killed node, as the sysctls do.
     static let table: String = "inet peerbuild-forwarding"
 
     /// Reads the output of `nft list table`.

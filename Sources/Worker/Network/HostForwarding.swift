@@ -12,9 +12,13 @@ final class HostForwarding: Sendable {
 
     /// The longest time for which a new interface drops the replies to steps, or a new router waits for its packets.
     private static let pollMilliseconds: Int32 = 1_000
-    /// The table is checked at every such poll, because the reload of a firewall may remove it. `nft` starts slowly.
+    /// The table is checked at every such poll, because the reload of a firewall may remove it.
+    ///
+    /// `nft` starts slowly.
     private static let pollsPerTableCheck: Int = 15
-    /// Five seconds in all. Any account can hold the lock, so a node does not wait longer.
+    /// Five seconds in all.
+    ///
+    /// Any account can hold the lock, so a node does not wait longer.
     private static let lockAttemptsMax: Int = 500
     private static let lockRetryMilliseconds: Int32 = 10
 
