@@ -154,6 +154,60 @@ import Testing
         #expect(node.table.effects.contains(.takeSnapshot(hanging.branch)))
     }
 
+    @Test(arguments: [false, true]) func `no step gets the directory of an interrupted one`(hasSnapshot: Bool) throws {
+        var node: Node = Node()
+        let first: (branch: BranchID, write: MountWrite) = try node.run(node.request(build: 1, .shared))
+        if hasSnapshot { node.save(first.branch) }
+        let request: BranchRequest = node.request(build: 2, .shared)
+        let interrupted: MountWrite = try node.begin(request).write
+        // A neighbour keeps the directory in use.
+        _ = try node.begin(node.request(build: 3, .shared))
+        node.table.handle(.aborted(step: request.step, isInterrupted: true), at: node.now)
+        node.table.handle(.released(step: request.step), at: node.now)
+        let next: BranchID = try node.run(node.request(build: 4, .shared)).branch
+        let history: MountHistory = try #require(node.table[next]).history
+        #expect(!history.contains(interrupted))
+        #expect(history.contains(first.write) == hasSnapshot)
+    }
+
+    @Test func `the stored state has no directory while a step writes`() throws {
+        var node: Node = Node()
+        func storesDirectory() -> Bool? {
+            node.table.effects.compactMap { if case .persist(_, let record, _) = $0 { record } else { nil } }
+                .last?.hasDirectory
+        }
+        let request: BranchRequest = node.request(build: 1)
+        _ = try node.begin(request)
+        #expect(storesDirectory() == false)
+        node.table.handle(.released(step: request.step), at: node.now)
+        #expect(storesDirectory() == true)
+    }
+
+    @Test func `a cancelled step's writes stay, unless the cluster starts it again`() throws {
+        var node: Node = Node()
+        let request: BranchRequest = node.request(build: 1, .shared)
+        let cancelled: (branch: BranchID, write: MountWrite) = try node.begin(request)
+        var again: BranchRequest = node.request(build: 1, .shared)
+        again.requirements.isRepeat = true
+        #expect(node.choose(again) == .wait(.seconds(600), holder: .node(PeerID(rawValue: 1)), isForSnapshot: false))
+        node.table.handle(.aborted(step: request.step, isInterrupted: false), at: node.now)
+        node.table.handle(.released(step: request.step), at: node.now)
+        #expect(try node.run(node.request(build: 2)).branch == cancelled.branch)
+        node.save(cancelled.branch)
+
+        var search: BranchSearch = BranchSearch()
+        search.depth = .all
+        search.offers = node.table.offers(of: [Self.mount.key], at: node.now)
+        for index in search.offers.indices { search.offers[index].holder = .bucket }
+        var other: Node = Node()
+        let decision: BranchDecision = other.table.choose(for: again, &search, at: .zero)
+        let created: Branch = try #require(other.table.branches.first)
+        #expect(decision == .granted(created.id, .create, BranchReason(basis: .empty)))
+
+        _ = try node.run(again)
+        #expect(node.table.branches.allSatisfy { !$0.history.contains(cancelled.write) })
+    }
+
     @Test func `a forgotten write counts as not contained, and one that steps require is not forgotten`() {
         let writes = (1...5_000).map { MountWrite(mount: 1, writer: $0, number: 1) }
         var history = MountHistory()

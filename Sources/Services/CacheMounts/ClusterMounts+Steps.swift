@@ -64,6 +64,7 @@ extension ClusterMounts: CacheMountProvider {
                 )
             }
         }
+        lease.abort = { [self] error in handle(.aborted(step: step, isInterrupted: isInterruption(error))) }
         lease.release = { [self, grants, unlocks] in
             for grant in grants {
                 storage.stepEnded(in: grant.branch, text: grant.use.text, sources: grant.use.writes ? sources : nil)
@@ -83,6 +84,15 @@ extension ClusterMounts: CacheMountProvider {
             for unlock in unlocks { unlock() }
         }
         return lease
+    }
+
+    /// Whether this node has ended a step for a reason that lies outside the step and its client.
+    private func isInterruption(_ error: any Error) -> Bool {
+        switch error as? OperationError {
+        case .diskFull, .limitExceeded(.memory, _, _), .limitExceeded(.untrustedMemory, _, _): true
+        case .limitExceeded(.disk(let limit), _, _): limit.isReducedByFullDisk
+        default: Task.isCancelled && (isDraining() || jobs.isStopped)
+        }
     }
 
     /// Gives a single-branch mount a replica before its step ends, so that the next step has the writes if this node fails.

@@ -89,8 +89,8 @@ package final class ClusterMounts: Sendable {
     /// Returns the name of a job to cancel, which must happen without the lock.
     private func perform(_ effect: BranchTable.Effect) -> String? {
         switch effect {
-        case .persist(let id, let record, let isRestoring):
-            storage.write(record, of: id, keepsDirectory: record.hasDirectory || isRestoring)
+        case .persist(let id, let record, let isChanging):
+            storage.write(record, of: id, keepsDirectory: record.hasDirectory || isChanging)
             jobs.start { [storage] in await storage.cleanUp() }
         case .remove(let id):
             storage.remove(id)

@@ -123,7 +123,10 @@ package final class ContainerExecutor: Sendable {
         let outputs: [LayerChain?]
         do {
             try context.willStart(request.cacheLease.writes, request.cacheLease.branches)
-            outputs = try await execute(request, platform: platform)
+            do { outputs = try await execute(request, platform: platform) } catch {
+                request.cacheLease.abort(error)
+                throw error
+            }
         } catch {
             await request.cacheLease.release()
             throw error

@@ -14,6 +14,7 @@ internal import Worker
 /// - `latest`: until two builds have overlapped, a step sees the writes of all earlier ones in its scope.
 /// - `locked`: a `locked` or `private` step is alone in its directory.
 /// - `twice`: without a fault, no step starts twice in one build.
+/// - `repeat`: a step that starts again sees nothing of its aborted start.
 final class MountChecker {
     /// What a run writes to each of its mounts when it begins, and when it ends or is killed.
     enum Mark: Hashable {
@@ -39,6 +40,7 @@ final class MountChecker {
     /// The running steps by directory, each with whether it needs to be alone.
     private var users: [String: [(run: Int, isExclusive: Bool)]] = [:]
     private var haveOverlapped = false
+    private var abortedRuns: [Int] = []
 
     init(_ cluster: BuildCluster) {
         self.cluster = cluster
@@ -85,6 +87,10 @@ final class MountChecker {
             if isFaultless, !haveOverlapped, use.sharing != .private, earlier.contains(where: lacks) {
                 cluster.checker.violate("latest: build \(step.build) lacks the writes of an earlier build in \(use.id)")
             }
+            let ownStarts: [Int] = abortedRuns.filter { runs[$0].build == step.build && runs[$0].key == step.key }
+            if ownStarts.contains(where: { content.contains(.began($0)) }) {
+                cluster.checker.violate("repeat: build \(step.build) finds the files of an aborted start in \(use.id)")
+            }
             let isExclusive = use.sharing != .shared
             if users[path, default: []].contains(where: { $0.isExclusive || isExclusive }) {
                 cluster.checker.violate("locked: build \(step.build) is not alone in \(use.id)")
@@ -103,6 +109,8 @@ final class MountChecker {
             write(.ended(number), to: path, at: step.node)
         }
     }
+
+    func aborted(_ number: Int) { abortedRuns.append(number) }
 
     func made(_ layer: LayerDescriptor, by number: Int) { runsByLayer[layer.number] = number }
 

@@ -161,7 +161,12 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
             try context.willStart(lease.writes, lease.branches)
             let number = cluster.mounts.began(run, uses(locking: true), in: lease.paths)
             defer { cluster.mounts.ended(number, of: run, in: lease.paths) }
-            let output = try await execute(run, share)
+            let output: LayerChain
+            do { output = try await execute(run, share) } catch {
+                cluster.mounts.aborted(number)
+                lease.abort(error)
+                throw error
+            }
             if let layer = output.layers.last { cluster.mounts.made(layer, by: number) }
             result = output
         } catch {

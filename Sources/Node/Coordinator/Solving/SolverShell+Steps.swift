@@ -75,6 +75,7 @@ extension SolverShell {
         }
         work.mountWriters = writers.required
         work.step.mountRequirements = writers.requirements
+        work.step.mountRequirements.isRepeat = sharers.contains { $0.traits.hasFailedOver || !$0.lostWriters.isEmpty }
         work.starts = starts[id] ?? StepStarts()
         starts[id] = work.starts
         work.buildLabels = sharers.map(\.limits.labels)

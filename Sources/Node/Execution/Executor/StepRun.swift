@@ -59,6 +59,7 @@ package struct StepRun: Sendable {
         context.provenSources = request.provenSources
         context.resetMounts = request.resetMounts
         context.mountRequirements = request.mountRequirements
+        if request.starts.count > 0 { context.mountRequirements.isRepeat = true }
         context.onFailure = request.failedMounts?.handler
         context.willStart = { [starts = request.starts] writes, branches in
             let cause = try starts.start(writing: writes)

@@ -178,6 +178,7 @@ package struct ExecutionService: NodeComponent {
         execution.mountRequirements.required = PeerMessage.writes(request.mounts.required)
         execution.mountRequirements.preferred = PeerMessage.writes(request.mounts.preferred)
         execution.mountRequirements.mayMove = request.mounts.mayMove
+        execution.mountRequirements.isRepeat = request.mounts.isRepeat
         execution.starts = StepStarts(count: Int(request.starts))
         if request.exported {
             execution.export = ExpectedExport(attributes: request.exportAttributes, runsAtHolder: true)

@@ -157,6 +157,7 @@ package final class RemoteExecution: NodeComponent {
         request.mounts.required = PeerMessage.words(execution.mountRequirements.required)
         request.mounts.preferred = PeerMessage.words(execution.mountRequirements.preferred)
         request.mounts.mayMove = execution.mountRequirements.mayMove
+        request.mounts.isRepeat = execution.mountRequirements.isRepeat
         request.starts = UInt32(clamping: execution.starts.count)
         if let export = execution.export, export.runsAtHolder {
             request.exported = true

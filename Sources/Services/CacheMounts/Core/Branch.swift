@@ -81,6 +81,8 @@ struct Branch: Sendable {
     struct User: Hashable, Sendable {
         let step: Int
         let build: UInt64
+        /// `MountUser.step`.
+        let command: UInt64
         let writes: Bool
         let isExclusive: Bool
         /// Nil until it has all its mounts.
@@ -120,6 +122,8 @@ struct Branch: Sendable {
     /// The newest history that it has or is getting.
     var history: MountHistory { record.directory ?? record.snapshot?.history ?? MountHistory() }
     var hasWriters: Bool { holders.contains(where: \.writes) }
+    /// Whether a crash would leave the directory in a state that no step may get.
+    var isChanging: Bool { phase == .restoring || isDiscarded || holders.contains { $0.writes && $0.began != nil } }
     var hasUnsavedWrites: Bool { record.directory.map { $0.head != record.snapshot?.history.head } ?? false }
     var isUnused: Bool { holders.isEmpty && phase == .ready }
 }

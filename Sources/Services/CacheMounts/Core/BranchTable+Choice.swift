@@ -40,6 +40,10 @@ extension BranchTable {
 
     mutating func choose(for request: BranchRequest, _ search: inout BranchSearch, at now: Duration) -> BranchDecision {
         removeBranches(before: request.sources[0], at: now)
+        guard !hasEarlierStart(of: request) else {
+            return .wait(Self.waitMax.here, holder: .node(selfID), isForSnapshot: false)
+        }
+        dropAbortedWrites(before: request)
         let withheld: [MountHistory] = withheldHistories(for: request, search)
         removeCopies(of: withheld, for: request)
         let (found, dropped) = options(for: request, search, at: now)
@@ -120,6 +124,7 @@ extension BranchTable {
             guard let depth = keys.firstIndex(of: offer.branch.key), isCurrent(offer.history, depth, request) else {
                 continue
             }
+            if request.requirements.isRepeat, offer.history.hasAbortedStep(of: request.user.build) { continue }
             let source = request.sources[depth]
             guard !source.isWithheld else { continue }
             if !source.allowsSecrets, !offer.history.mark.isReadable(withAccessTo: request.provenSources) {
@@ -278,7 +283,8 @@ extension BranchTable {
         _ search: inout BranchSearch, at now: Duration
     ) -> BranchDecision {
         let holder = Branch.User(
-            step: request.step, build: request.user.build, writes: request.writes, isExclusive: request.isExclusive)
+            step: request.step, build: request.user.build, command: request.user.step, writes: request.writes,
+            isExclusive: request.isExclusive)
         var reason = BranchReason(basis: basis(of: option, request), skipped: skipped)
         if case .forbidden = skipped, reason.basis != .empty { reason.skipped = nil }
         switch option.place {
@@ -305,7 +311,9 @@ extension BranchTable {
     private mutating func isReady(_ branch: Branch, for request: BranchRequest, at now: Duration) -> Bool {
         guard request.writes else { return branch.phase != .restoring }
         // The build that wrote last may need its state again while this step has the directory.
-        if wantsSnapshots(branch), branch.history.builds.entries.last?.key != request.user.build {
+        let isOfOtherBuild: Bool = branch.history.builds.entries.last?.key != request.user.build
+        // A single-branch mount returns to this snapshot if the step is interrupted.
+        if request.isSingleBranch || wantsSnapshots(branch) && isOfOtherBuild {
             save(branch.id, isRequired: true, at: now)
         }
         if self[branch.id]?.phase == .saving(isRequired: false) { effects.append(.cancelSnapshot(branch.id)) }

@@ -15,6 +15,8 @@ struct BranchTable: Sendable {
     enum Event: Sendable {
         /// A step has ended, or has not started after all.
         case released(step: Int)
+        /// A step has started and has no result; `isInterrupted` if its node knows that the cluster is the cause.
+        case aborted(step: Int, isInterrupted: Bool)
         /// A step has written too much to the directory.
         case discarded(BranchID)
         case restored(BranchID)
@@ -36,8 +38,8 @@ struct BranchTable: Sendable {
     }
 
     enum Effect: Hashable, Sendable {
-        /// Write the state file, and remove the directory if the record has none and is not `restoring`.
-        case persist(BranchID, BranchRecord, isRestoring: Bool)
+        /// Write the state file, and remove the directory if the record has none and it is not `Branch.isChanging`.
+        case persist(BranchID, BranchRecord, isChanging: Bool)
         case remove(BranchID)
         case takeSnapshot(BranchID)
         case cancelSnapshot(BranchID)
@@ -108,6 +110,7 @@ struct BranchTable: Sendable {
             for branch in branches where branch.holders.contains(where: { $0.step == step }) {
                 release(branch.id, by: step, at: now)
             }
+        case .aborted(let step, let isInterrupted): abort(step, isInterrupted: isInterrupted)
         case .discarded(let id): update(id) { $0.isDiscarded = true }
         case .restored(let id):
             update(id) {
@@ -156,9 +159,6 @@ struct BranchTable: Sendable {
                 branch.record.directory?.longestStepSeconds = longest
                 branch.unsavedSince = branch.unsavedSince ?? now
             }
-            guard branch.isDiscarded, branch.holders.isEmpty else { return }
-            branch.record.directory = nil
-            branch.isDiscarded = false
         }
         if self[id]?.hasWriters == false { effects.append(.wake(id, .snapshot, after: settings.snapshotDelay)) }
     }
@@ -183,9 +183,52 @@ struct BranchTable: Sendable {
         }
     }
 
+    // MARK: Interrupted steps
+
+    /// Drops the directories of an interrupted step.
+    ///
+    /// After a failure or a cancellation they stay, as with buildkitd. But only a later start shows whether the cluster
+    /// was the cause, so their histories name the build.
+    private mutating func abort(_ step: Int, isInterrupted: Bool) {
+        for branch in branches {
+            guard let holder = branch.holders.first(where: { $0.step == step && $0.writes }) else { continue }
+            // The next snapshot would replace the last complete state.
+            let returnsToSnapshot: Bool = settings.isSingleBranch(branch.mount.id) && branch.record.snapshot != nil
+            update(branch.id) {
+                $0.record.directory?.noteAbortedStep(of: holder.build)
+                if isInterrupted || returnsToSnapshot { $0.isDiscarded = true }
+            }
+        }
+    }
+
+    /// Drops what the aborted steps of a build have left in a mount, once the cluster repeats work of that build.
+    mutating func dropAbortedWrites(before request: BranchRequest) {
+        guard request.requirements.isRepeat else { return }
+        for branch in branches where branch.id.key == request.mount.key {
+            guard branch.history.hasAbortedStep(of: request.user.build) else { continue }
+            if branch.phase == .saving(isRequired: false) { effects.append(.cancelSnapshot(branch.id)) }
+            update(branch.id) {
+                if $0.record.snapshot?.history.hasAbortedStep(of: request.user.build) == true, $0.phase != .restoring {
+                    $0.record.snapshot = nil
+                }
+                $0.isDiscarded = $0.record.hasDirectory
+            }
+        }
+    }
+
+    /// Whether an earlier start of a step may still be writing to its mount on this node.
+    func hasEarlierStart(of request: BranchRequest) -> Bool {
+        guard request.requirements.isRepeat else { return false }
+        return branches.filter { $0.id.key == request.mount.key }.flatMap(\.holders).contains {
+            $0.build == request.user.build && $0.command == request.user.step && $0.writes && $0.began != nil
+        }
+    }
+
     // MARK: Snapshots
 
-    func wantsSnapshots(_ branch: Branch) -> Bool { isShared || branch.isContended }
+    func wantsSnapshots(_ branch: Branch) -> Bool {
+        isShared || branch.isContended || settings.isSingleBranch(branch.mount.id)
+    }
 
     /// Whether a snapshot would have new writes, and may be tried.
     func canSave(_ branch: Branch, at now: Duration) -> Bool {
@@ -210,6 +253,7 @@ struct BranchTable: Sendable {
             preconditionFailure("branch \(id) has a snapshot that it was not taking")
         }
         precondition(!branch.hasWriters, "a step wrote to branch \(id) during its snapshot")
+        guard !branch.isDiscarded else { return update(id) { $0.phase = .ready } }
         update(id) {
             $0.phase = .ready
             $0.record.snapshot = MountSnapshot(history: branch.history, layer: layer)
@@ -269,20 +313,24 @@ struct BranchTable: Sendable {
         guard let index = branches.firstIndex(where: { $0.id == id }) else { return }
         let old = branches[index]
         change(&branches[index])
+        if branches[index].isDiscarded, branches[index].isUnused {
+            branches[index].record.directory = nil
+            branches[index].isDiscarded = false
+        }
         if old.record.hasDirectory, !branches[index].record.hasDirectory {
             branches[index].failure = nil
             branches[index].unsavedSince = nil
         }
         let new = branches[index]
         guard new.record.hasDirectory || new.record.snapshot != nil else { return remove(id) }
-        if new.record != old.record || (new.phase == .restoring) != (old.phase == .restoring) { persist(new) }
+        if new.record != old.record || new.isChanging != old.isChanging { persist(new) }
     }
 
-    /// A directory that a crash leaves half restored must not be used.
+    /// A directory that a crash leaves half restored or half written must not be used.
     private mutating func persist(_ branch: Branch) {
         var record = branch.record
-        if branch.phase == .restoring { record.directory = nil }
-        effects.append(.persist(branch.id, record, isRestoring: branch.phase == .restoring))
+        if branch.isChanging { record.directory = nil }
+        effects.append(.persist(branch.id, record, isChanging: branch.isChanging))
     }
 
     mutating func remove(_ id: BranchID) {

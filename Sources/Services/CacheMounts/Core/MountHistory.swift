@@ -54,6 +54,13 @@ struct MountHistory: Hashable, Sendable {
         users.set(user.step, time)
         builds.set(user.build, time)
     }
+
+    /// Records that a step of a build has written, and has ended without a result.
+    ///
+    /// The complement of the build's hash is its key in `users`.
+    mutating func noteAbortedStep(of build: UInt64) { users.set(~build, time) }
+
+    func hasAbortedStep(of build: UInt64) -> Bool { users[~build] > 0 }
 }
 
 extension MountHistory {

@@ -1333,6 +1333,8 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
 
     package var mayMove: Bool = false
 
+    package var isRepeat: Bool = false
+
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
@@ -5443,7 +5445,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest.Mounts: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_ExecuteRequest.protoMessageName + ".Mounts"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}required\0\u{1}preferred\0\u{3}may_move\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}required\0\u{1}preferred\0\u{3}may_move\0\u{3}is_repeat\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5454,6 +5456,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest.Mounts: SwiftProtobuf.Mes
       case 1: try { try decoder.decodeRepeatedFixed64Field(value: &self.required) }()
       case 2: try { try decoder.decodeRepeatedFixed64Field(value: &self.preferred) }()
       case 3: try { try decoder.decodeSingularBoolField(value: &self.mayMove) }()
+      case 4: try { try decoder.decodeSingularBoolField(value: &self.isRepeat) }()
       default: break
       }
     }
@@ -5469,6 +5472,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest.Mounts: SwiftProtobuf.Mes
     if self.mayMove != false {
       try visitor.visitSingularBoolField(value: self.mayMove, fieldNumber: 3)
     }
+    if self.isRepeat != false {
+      try visitor.visitSingularBoolField(value: self.isRepeat, fieldNumber: 4)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -5476,6 +5482,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest.Mounts: SwiftProtobuf.Mes
     if lhs.required != rhs.required {return false}
     if lhs.preferred != rhs.preferred {return false}
     if lhs.mayMove != rhs.mayMove {return false}
+    if lhs.isRepeat != rhs.isRepeat {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -36,6 +36,8 @@ package struct CacheMountLease: Sendable {
     package var branches: [String] = []
     /// Drops the directory at a path once no step uses it, because this step has written too much to it.
     package var discard: @Sendable (_ path: String) -> Void = { _ in }
+    /// Reports, before `release`, that the step has started and has no result.
+    package var abort: @Sendable (_ error: any Error) -> Void = { _ in }
     /// Ends the lease, after the step's processes have ended; it is called once.
     package var release: @Sendable () async -> Void = {}
 
