@@ -42,6 +42,19 @@ struct SavedImageIndexTests {
         image.blobs.allSatisfy { node.stores.blobs.isPinned($0.digest) && node.stores.blobs.contains($0.digest) }
     }
 
+    @Test func `a save that is not confirmed leaves the tag as it is`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let node: Node = cluster.nodes[0]
+            let current: SavedImage = try Self.image("current", at: node)
+            let late: SavedImage = try Self.image("late", at: node)
+            _ = try await node.savedImages.save([current])
+            await #expect(throws: BuildError.self) {
+                try await node.savedImages.save([late]) { throw BuildError("the client has gone") }
+            }
+            #expect(try await Self.found(at: node)?.root == current.root)
+        }
+    }
+
     @Test func `saves and removals are seen everywhere at once, and two nodes pin the blobs`() async throws {
         try await TestCluster.with(3) { cluster in
             let first = cluster.nodes[0]

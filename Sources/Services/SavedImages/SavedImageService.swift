@@ -324,7 +324,8 @@ extension SavedImageService: SavedImageIndex {
 }
 
 extension SavedImageService: SavedImageWriter {
-    package func save(_ images: [SavedImage]) async throws -> [String] {
+    package func save(_ images: [SavedImage], confirm: @Sendable () async throws -> Void = {}) async throws -> [String]
+    {
         var images = try images.map(prepared)
         // The new entry must supersede the tag's latest one, also if this node's clock is behind.
         try await store.catchUp(within: ReplicatedMaps.quorumTimeout)
@@ -357,6 +358,7 @@ extension SavedImageService: SavedImageWriter {
                 "cannot save \(revoked.repository): the build has used results that `peerbuild cache revoke` has "
                     + "revoked meanwhile; run it again")
         }
+        try await confirm()
         // Nothing above notices a cancelled build if the only holder is this node.
         try Task.checkCancellation()
         var previous: [SavedImage] = []

@@ -29,6 +29,6 @@ package protocol SavedImageWriter: Sendable {
     /// Pins images at two nodes and announces them to all, and returns warnings for the client.
     ///
     /// Each image's `holders` are the nodes that have its blobs now; none means this node. Its `created` and `expires`
-    /// are replaced.
-    func save(_ images: [SavedImage]) async throws -> [String]
+    /// are replaced. `confirm` is called directly before the tags are written, and prevents that by throwing.
+    func save(_ images: [SavedImage], confirm: @Sendable () async throws -> Void) async throws -> [String]
 }

@@ -37,8 +37,9 @@ package final class SavedImageClient: Sendable {
     package func isOwn(host: String) -> Bool { host == pullHost || services?.settings.isOwn(host: host) == true }
 
     /// Saves images whose blobs are all on this node, and returns warnings.
-    package func save(_ images: [SavedImage]) async throws -> [String] {
-        try await available().images.save(images)
+    package func save(_ images: [SavedImage], confirm: @Sendable () async throws -> Void = {}) async throws -> [String]
+    {
+        try await available().images.save(images, confirm: confirm)
     }
 
     /// Resolves a reference in the scope of `credentials`; nil if it names a registry.
