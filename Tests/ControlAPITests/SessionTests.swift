@@ -264,13 +264,14 @@ struct SessionTests {
         }
     }
 
-    @Test func `a client that does not answer health checks is reported as unresponsive`() async throws {
+    @Test func `a client that does not answer health checks loses its build`() async throws {
         let failure = Mutex<String?>(nil)
         let backend = RecordingBackend(
             .init(finish: { build, _ in
                 defer { build.observe("done") }
-                let error = await #expect(throws: (any Error).self) { try await build.request.session?.secret("never") }
-                failure.withLock { $0 = error.map { "\($0)" } }
+                await #expect(throws: (any Error).self) { try await build.request.session?.confirmPresence() }
+                // The rest of the build needs nothing of the session.
+                try await Task.sleep(for: .seconds(3_600))
                 return [:]
             }))
         try await Harness.run(backend) { harness in
@@ -287,7 +288,7 @@ struct SessionTests {
             ) {
                 #expect(await eventually { backend.builds.first?.calls.contains("done") == true })
             }
-            _ = try await solved
+            do { _ = try await solved } catch let error as RPCError { failure.withLock { $0 = error.message } }
         }
         let text = try #require(failure.withLock { $0 })
         #expect(

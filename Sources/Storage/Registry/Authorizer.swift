@@ -42,7 +42,7 @@ actor Authorizer {
     /// The maximum number of scopes per token request; a registry could keep naming new ones.
     private static let scopesMax = 32
 
-    private let credentials: any CredentialSource
+    let credentials: any CredentialSource
     private let transport: HTTPTransport
     private let basicHosts: BasicAuthHosts
     /// By host: the method that last produced a header, which saves a 401 for other scopes.

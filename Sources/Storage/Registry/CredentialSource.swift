@@ -11,6 +11,8 @@ package protocol CredentialSource: Sendable {
     func loginFingerprint(forHost host: String) async throws -> Digest?
     /// See `StepSession.registryToken`.
     func token(for request: RegistryTokenRequest) async throws -> RegistryToken?
+    /// See `StepSession.confirmPresence`.
+    func confirmPresence() async throws
     /// The client session that owns the credentials; registry responses are cached until it ends.
     var session: (any AnyObject & Sendable)? { get }
     /// The scope of the build, which decides whether the node adds its own credentials.
@@ -22,6 +24,7 @@ package protocol CredentialSource: Sendable {
 }
 
 extension CredentialSource {
+    package func confirmPresence() async throws {}
     package var session: (any AnyObject & Sendable)? { nil }
     package var scope: CacheScope { .root }
     package var acceptsNodeCredentials: Bool { true }
@@ -104,6 +107,8 @@ package final class RecordingCredentials: CredentialSource {
     package func loginFingerprint(forHost host: String) async throws -> Digest? {
         try await base.loginFingerprint(forHost: host)
     }
+
+    package func confirmPresence() async throws { try await base.confirmPresence() }
 
     /// Records a token like other credentials, because content fetched with it is not public.
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {

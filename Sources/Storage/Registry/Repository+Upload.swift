@@ -98,7 +98,7 @@ extension Repository {
     /// Pushes a manifest or index under `name`, which is a tag or its digest.
     ///
     /// Nothing is written if the name already has this manifest, because a registry with immutable tags would reject
-    /// that.
+    /// that. Each attempt to write a tag needs the presence of the client.
     package func putManifest(_ bytes: [UInt8], mediaType: String, as name: String) async throws {
         let target = pushTarget(reference.name + (name.hasPrefix("sha256:") ? "@" : ":") + name)
         try await retrying { [self] in
@@ -106,6 +106,7 @@ extension Repository {
             let existing = try await send("HEAD", "manifests/" + name, to: target, headers: accept)
             if existing.retryReason != nil { throw await existing.error(target) }
             if existing.isOK, existing.header("Docker-Content-Digest") == Digest.of(bytes).description { return }
+            if !name.hasPrefix("sha256:") { try await authorizer.credentials.confirmPresence() }
             let response = try await send(
                 "PUT", "manifests/" + name, to: target, headers: [("Content-Type", mediaType)], body: HTTPBody(bytes),
                 transfersBlob: true)

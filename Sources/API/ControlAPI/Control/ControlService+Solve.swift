@@ -183,17 +183,27 @@ extension ControlService {
                 throw CancellationError()
             }
             if isDryRun { return try await dryRun(request, viewer, build, handle) }
-            let result = try await body(of: request, build: build, handle: handle)
-            // A client can return a result although its calls have failed.
-            guard !build.isCancelled else { throw CancellationError() }
-            build.recording?.observe(result)
-            // The client may inspect the result before it chooses exporters.
-            for reference in result.allReferences { build.expose(reference) }
-            return try await handle.run(exporting: result)
+            return try await Self.whileResponsive(wanted.session) {
+                let result = try await body(of: request, build: build, handle: handle)
+                // A client can return a result although its calls have failed.
+                guard !build.isCancelled else { throw CancellationError() }
+                build.recording?.observe(result)
+                // The client may inspect the result before it chooses exporters.
+                for reference in result.allReferences { build.expose(reference) }
+                return try await handle.run(exporting: result)
+            }
         } catch {
             await handle.abandon(reason: error is CancellationError ? BuildError.cancelledMessage : "\(error)")
             throw error
         }
+    }
+
+    /// Ends a build whose client stops answering, because a cut connection can stay open for minutes.
+    private static func whileResponsive(
+        _ session: (any ClientSession)?, _ build: @escaping @Sendable () async throws -> [String: String]
+    ) async throws -> [String: String] {
+        guard let session = session as? TunneledSession else { return try await build() }
+        return try await firstToEnd(build) { throw try await session.unresponsive.value }
     }
 
     /// Returns an exporter response that has only the report of a dry run.

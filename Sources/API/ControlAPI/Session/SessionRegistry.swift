@@ -60,6 +60,7 @@ final class MissingSession: ClientSession {
     func credentials(forHost host: String) async throws -> RegistryCredentials? { nil }
     func connectSSHAgent(_ id: String) async throws -> any ByteDuplex { throw error }
     func hasSSHAgent(_ id: String) async throws -> Bool { throw error }
+    func confirmPresence() async throws { throw error }
 
     func receiveDirectory(
         _ request: DirectoryRequest, into sink: any DirectorySink, progress: @escaping @Sendable (Int64) -> Void

@@ -54,6 +54,15 @@ extension TunneledSession {
         return pinned.value
     }
 
+    func confirmPresence() async throws {
+        // A client without the service has answered too.
+        try await translatingErrors(returning: (), for: [.unimplemented]) {
+            let _: Grpc_Health_V1_HealthCheckResponse = try await answer(
+                Grpc_Health_V1_Health.Method.Check.descriptor, Grpc_Health_V1_HealthCheckRequest(),
+                for: "the response to a health check")
+        }
+    }
+
     func credentials(forHost host: String) async throws -> RegistryCredentials? {
         guard serves("/moby.filesync.v1.Auth/Credentials") else { return nil }
         return try await translatingErrors(returning: nil, for: [.unimplemented]) {

@@ -37,6 +37,8 @@ final class TunneledSession: ClientSession {
     /// The token servers that the client cannot reach, so that it waits for each only once.
     let unreachableRealms: Mutex<Set<String>> = Mutex([])
     private let closed = Promise<SessionError>()
+    /// Fulfilled if the session ends because its client has stopped answering.
+    let unresponsive: Promise<SessionError> = Promise()
     private let health: SessionHealth
     /// Work that outlives the call that started it, such as a forwarded agent connection.
     private let background: AsyncStream<@Sendable () async -> Void>
@@ -77,10 +79,11 @@ final class TunneledSession: ClientSession {
                 try await self.pump(from: incoming, to: outgoing)
             } or: {
                 let seconds = try await self.health.watch(self).components.seconds
-                self.closed.fulfil(
-                    SessionError(
-                        "the client of session \(self.id) is unresponsive: "
-                            + "it has not answered health checks for \(seconds) s"))
+                let error: SessionError = SessionError(
+                    "the client of session \(self.id) is unresponsive: "
+                        + "it has not answered health checks for \(seconds) s")
+                self.closed.fulfil(error)
+                self.unresponsive.fulfil(error)
             }
             close()
             group.cancelAll()

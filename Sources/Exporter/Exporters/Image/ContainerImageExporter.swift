@@ -103,7 +103,10 @@ extension ImageWriter {
             image.privateImages = destinations.saving.privateImages
             return image
         }
-        for warning in try await client.save(images) { progress(.done("warning: " + warning)) }
+        let warnings: [String] = try await client.save(images) { [credentials] in
+            try await credentials.confirmPresence()
+        }
+        for warning in warnings { progress(.done("warning: " + warning)) }
         progress(.done("saving image"))
     }
 }

@@ -29,6 +29,10 @@ package protocol StepSession: AnyObject, Sendable {
     /// A client that fails over returns the one that its first coordinator has reported. It gains nothing by that, because
     /// it could have named any digest or commit itself.
     func pin(_ name: String, to value: String) async throws -> String
+    /// Throws unless the client answers now, and so has not given up this attempt of its build.
+    ///
+    /// It is called directly before a write that replaces something: a tag, a saved image or a remote cache.
+    func confirmPresence() async throws
 }
 
 extension StepSession {
@@ -39,6 +43,7 @@ extension StepSession {
     package func judgeProxyRequest(_ url: String) async throws -> ProxyDecision? { nil }
     package func record(_ capture: ProxyCapture) async {}
     package func pin(_ name: String, to value: String) async throws -> String { value }
+    package func confirmPresence() async throws {}
 }
 
 /// Credentials for a registry.

@@ -167,6 +167,7 @@ extension RemoteCacheExports {
             let digests = chain.layers.compactMap { blobs[$0.id]?.digest }
             return digests.count == chain.layers.count ? digests : nil
         }.config
+        try await build.request.session?.confirmPresence()
         return try await writer.finish(
             config,
             blobs: Dictionary(layers.compactMap { blobs[$0.layer.id] }.map { ($0.digest, $0) }) { first, _ in first })

@@ -85,6 +85,7 @@ final class RemoteClient: ClientSession {
     }
     func connectSSHAgent(_ id: String) async throws -> any ByteDuplex { try await services.connectSSHAgent(id) }
     func hasSSHAgent(_ id: String) async throws -> Bool { try await services.hasSSHAgent(id) }
+    func confirmPresence() async throws { try await services.confirmPresence() }
 
     // MARK: Coordinator-only services
 

@@ -161,6 +161,8 @@ private struct PushCredentials: CredentialSource {
         isDestination(request.host) ? try await push.session?.registryToken(for: request) : nil
     }
 
+    func confirmPresence() async throws { try await push.session?.confirmPresence() }
+
     private func isDestination(_ host: String) -> Bool {
         host == (push.destination.host == "docker.io" ? "registry-1.docker.io" : push.destination.host)
     }

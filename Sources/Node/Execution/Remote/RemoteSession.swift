@@ -58,6 +58,8 @@ final class RemoteSession: StepSession {
 
     func record(_ capture: ProxyCapture) async { _ = try? await roundTrip(.proxyCapture(PeerMessage.capture(capture))) }
 
+    func confirmPresence() async throws { _ = try await roundTrip(.presence(true)) }
+
     /// Returns a request to the sessions of the requester.
     func request(_ kind: Kind, metadata: [String: String] = [:]) -> Peerbuild_Peer_V1_SessionRequest {
         .with {

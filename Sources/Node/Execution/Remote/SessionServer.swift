@@ -90,6 +90,7 @@ package struct SessionServer: NodeComponent {
             case nil: break
             }
         case .proxyCapture(let message): await session.record(try PeerMessage.capture(message))
+        case .presence: try await session.confirmPresence()
         case .sshAgent, .fileOutput, .directoryOutput, nil: throw PeerCallError.malformed("an empty session request")
         }
         return reply

@@ -1752,6 +1752,15 @@ package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
     set {kind = .proxyCapture(newValue)}
   }
 
+  /// Asks whether the client still waits for its build.
+  package var presence: Bool {
+    get {
+      if case .presence(let v)? = kind {return v}
+      return false
+    }
+    set {kind = .presence(newValue)}
+  }
+
   /// Metadata that the exporter sends with its output.
   package var metadata: Dictionary<String,String> = [:]
 
@@ -1771,6 +1780,8 @@ package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
     /// The URL of a request to the recording proxy.
     case proxyRequest(String)
     case proxyCapture(Peerbuild_Peer_V1_ProxyCapture)
+    /// Asks whether the client still waits for its build.
+    case presence(Bool)
 
   }
 
@@ -6048,7 +6059,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Usage: SwiftProtobuf.Messag
 
 nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".SessionRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}secret\0\u{3}credentials_host\0\u{3}has_ssh_agent\0\u{3}ssh_agent\0\u{3}file_output\0\u{3}directory_output\0\u{3}registry_token\0\u{3}proxy_request\0\u{3}proxy_capture\0\u{1}metadata\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}secret\0\u{3}credentials_host\0\u{3}has_ssh_agent\0\u{3}ssh_agent\0\u{3}file_output\0\u{3}directory_output\0\u{3}registry_token\0\u{3}proxy_request\0\u{3}proxy_capture\0\u{1}metadata\0\u{1}presence\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6140,6 +6151,14 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
         }
       }()
       case 11: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.metadata) }()
+      case 12: try {
+        var v: Bool?
+        try decoder.decodeSingularBoolField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .presence(v)
+        }
+      }()
       default: break
       }
     }
@@ -6190,11 +6209,14 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
       guard case .proxyCapture(let v)? = self.kind else { preconditionFailure() }
       try visitor.visitSingularMessageField(value: v, fieldNumber: 10)
     }()
-    case nil: break
+    default: break
     }
     if !self.metadata.isEmpty {
       try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: self.metadata, fieldNumber: 11)
     }
+    try { if case .presence(let v)? = self.kind {
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 12)
+    } }()
     try unknownFields.traverse(visitor: &visitor)
   }
 

@@ -33,6 +33,8 @@ package struct SessionCredentials: CredentialSource {
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? {
         try await services?.registryToken(for: request)
     }
+
+    package func confirmPresence() async throws { try await services?.confirmPresence() }
 }
 
 extension CredentialSource {
