@@ -48,7 +48,8 @@ package struct ClientBuild: Sendable {
     /// Cancelling the task cancels the build on the node. Throws `SolveError` if the node reports a failure.
     package func run(_ report: @escaping @Sendable (ProgressUpdate) async -> Void) async throws -> Outcome {
         let (sessionEnd, endSession) = AsyncStream<Never>.makeStream()
-        let tunnel = ClientSessionTunnel(request)
+        failover?.contexts.beginAttempt()
+        let tunnel = ClientSessionTunnel(request, contexts: failover?.contexts)
         return try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask { try? await tunnel.run(over: connection, until: sessionEnd) }
             group.addTask { try? await followStatus(tunnel.id, report) }

@@ -52,22 +52,9 @@ package final class Detachment: Sendable {
     ///
     /// The check throws at the end of a file list that differs from an earlier one for the same request.
     func check(of directory: String, request: [[String]]) -> @Sendable (Fsutil_Types_Packet) throws -> Void {
-        let list = Mutex(Hasher())
+        let list: FileListHash = FileListHash()
         return { [self] packet in
-            guard packet.type == .packetStat else { return }
-            guard !packet.hasStat else {
-                var stat = packet.stat
-                // Changes to excluded files also change the time and size of their directory.
-                if stat.mode & Self.directoryMode != 0 {
-                    stat.modTime = 0
-                    stat.size = 0
-                }
-                return list.withLock { hasher in
-                    hasher.combine(stat)
-                    hasher.combine(packet.data)
-                }
-            }
-            let hash = list.withLock { $0.finalize() }
+            guard let hash = list.add(packet) else { return }
             let first = lists.withLock { lists in
                 lists[request] = lists[request] ?? hash
                 return lists[request]
@@ -79,7 +66,4 @@ package final class Detachment: Sendable {
                     + "them is unreachable; rerun the build")
         }
     }
-
-    /// The directory bit of Go's file modes.
-    private static let directoryMode: UInt32 = 1 << 31
 }

@@ -10,6 +10,7 @@ final class FailoverState: Sendable {
     /// Keeps the request's headers small.
     private static let crashesMax = 32
 
+    let contexts: SentContexts = SentContexts()
     private let start = ContinuousClock.now
     /// The attempts that count as crashes if the coordinator is lost now, the newest last.
     private let crashes = Mutex<[String]>([])

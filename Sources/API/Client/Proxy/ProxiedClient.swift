@@ -32,6 +32,8 @@ final class ProxiedClient: Sendable {
         var group = ClientBuild.randomID()
     }
 
+    /// For all sessions, because the output of one target of a bake may lie in the context of another.
+    let contexts: SentContexts = SentContexts()
     private let proxy: FailoverProxy
     private let state = Mutex(State())
 
@@ -69,6 +71,7 @@ final class ProxiedClient: Sendable {
             let migration = BuildMigration(
                 coordinator: connection, addresses: addresses, tls: proxy.tls, references: { await self.movableBuilds })
             let attempt = ProxyAttempt(on: connection, hasOtherNodes: hasOtherNodes, migration: migration)
+            contexts.beginAttempt()
             state.withLock(\.attempt).fulfil(attempt)
             do { try await migration.during { try await attempt.failure.value } } catch {
                 state.withLock { $0.attempt = Promise() }
@@ -152,7 +155,7 @@ final class ProxiedClient: Sendable {
         let service = call.method.service.fullyQualifiedService
         switch call.method.fullyQualifiedMethod {
         case Control.Method.Session.descriptor.fullyQualifiedMethod:
-            let session = ProxiedSession(call)
+            let session = ProxiedSession(call, contexts: contexts)
             state.withLock { $0.sessions[session.id] = session }
             defer { state.withLock { if $0.sessions[session.id] === session { $0.sessions[session.id] = nil } } }
             return try await session.serve(for: self)

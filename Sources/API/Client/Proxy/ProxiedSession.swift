@@ -10,9 +10,12 @@ internal import Tasks
 /// A client's session, which the proxy opens again at each coordinator.
 ///
 /// A session is an HTTP/2 connection inside a call, and cannot be redirected. So the proxy is that connection's other end, and
-/// relays the single calls of each node. It keeps nothing of their messages, except hashes of exported paths.
+/// relays the single calls of each node. It keeps nothing of their messages, except hashes of paths.
 final class ProxiedSession: Sendable {
     private static let pinMethod = MethodDescriptor(fullyQualifiedService: ClientTraits.pinService, method: "Pin")
+    private static let writingMethods: Set<String> = [
+        "moby.filesync.v1.FileSend/DiffCopy", "containerd.services.content.v1.Content/Write",
+    ]
     private static let pinsMax = 16_384
     private static let pinBytesMax = 256
     /// The most paths of local outputs whose hashes are kept.
@@ -30,9 +33,11 @@ final class ProxiedSession: Sendable {
 
     let id: String
     private let call: RelayedCall
+    private let contexts: SentContexts
     private let state = Mutex(State())
 
-    init(_ call: RelayedCall) {
+    init(_ call: RelayedCall, contexts: SentContexts) {
+        self.contexts = contexts
         self.call = call
         id = call.metadata[stringValues: ClientSessionTunnel.Header.id].first { _ in true } ?? ""
     }
@@ -44,6 +49,7 @@ final class ProxiedSession: Sendable {
     func serve(for client: ProxiedClient) async throws -> Metadata {
         let tunnel = HTTP2Tunnel(.client, limits: FailoverProxy.limits)
         defer { tunnel.close(reason: "the client has ended its session") }
+        defer { contexts.forget(id) }
         try call.respond([:])
         try await firstToEnd { [call] in
             try await tunnel.carry(receive: { try await call.receive() }, send: { try await call.send($0) })
@@ -83,7 +89,13 @@ final class ProxiedSession: Sendable {
     private func serve(_ call: RelayedCall, at services: HTTP2ClientTransport) async throws -> Metadata {
         func header(_ name: String) -> String? { call.metadata[stringValues: name].first { _ in true } }
         func forbidFailover(because reason: String) { state.withLock { $0.obstacle = $0.obstacle ?? reason } }
+        if Self.writingMethods.contains(call.method.fullyQualifiedMethod) { contexts.noteWrite(in: id) }
         switch call.method.fullyQualifiedMethod {
+        case "moby.filesync.v1.FileSync/DiffCopy":
+            let check: @Sendable (Fsutil_Types_Packet) throws -> Void = contexts.check(of: call.metadata, in: id)
+            return try await call.relay(
+                to: services,
+                inspectResponse: { if Self.isOfList($0) { try check(Fsutil_Types_Packet(serializedBytes: $0)) } })
         case Self.pinMethod.fullyQualifiedMethod:
             let pinned = try pin(Google_Protobuf_StringValue(serializedBytes: await call.request()).value)
             try await call.send([Google_Protobuf_StringValue(pinned).serializedBytes()])
@@ -115,14 +127,16 @@ final class ProxiedSession: Sendable {
         }
     }
 
+    /// Only the packets that list files have no type, and an empty one ends the list.
+    private static func isOfList(_ packet: [UInt8]) -> Bool { packet.first != 0x08 }
+
     /// Relays a local output, and fails if it would leave the files of an interrupted one beside its own.
     private func export(
         _ call: RelayedCall, as exporter: String, to services: HTTP2ClientTransport
     ) async throws -> Metadata {
         state.withLock { $0.missing[exporter] = $0.paths[exporter] }
         return try await call.relay(to: services) { message in
-            // Only the packets that list files have no type, and an empty one ends the list.
-            guard message.first != 0x08 else { return }
+            guard Self.isOfList(message) else { return }
             let path = try Fsutil_Types_Packet(serializedBytes: message).stat.path
             guard !path.isEmpty || self.state.withLock({ $0.missing[exporter, default: []].isEmpty }) else {
                 throw RPCError(

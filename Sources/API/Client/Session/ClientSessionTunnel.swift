@@ -34,7 +34,9 @@ struct ClientSessionTunnel: Sendable {
     }
 
     /// Creates a session with the services that the request needs.
-    init(_ request: SolveOptions) {
+    ///
+    /// `contexts` is nil for a build that does not fail over.
+    init(_ request: SolveOptions, contexts: SentContexts?) {
         self.init(CredentialService(config: request.credentials), sharedKey: request.sharedKey)
         add(SecretService(secrets: request.secrets), ["/moby.buildkit.secrets.v1.Secrets/GetSecret"])
         add(
@@ -42,14 +44,16 @@ struct ClientSessionTunnel: Sendable {
             ["/moby.sshforward.v1.SSH/CheckAgent", "/moby.sshforward.v1.SSH/ForwardAgent"])
         if !request.directories.isEmpty {
             add(
-                DirectoryService(directories: request.directories, detachment: request.detachment),
+                DirectoryService(directories: request.directories, detachment: request.detachment, contexts: contexts),
                 ["/moby.filesync.v1.FileSync/DiffCopy", DirectoryRequest.digestsMethod])
         }
         for (index, exporter) in request.exporters.enumerated() where exporter.target == .dockerEngine {
             engines[index] = DockerEngine(context: exporter.attributes["context"])
         }
         if request.exporters.contains(where: { $0.target != .none }) {
-            add(ExportService(exporters: request.exporters, engines: engines), ["/moby.filesync.v1.FileSend/DiffCopy"])
+            add(
+                ExportService(exporters: request.exporters, engines: engines, contexts: contexts),
+                ["/moby.filesync.v1.FileSend/DiffCopy"])
         }
         if !request.uploads.isEmpty {
             add(UploadService(uploads: request.uploads), ["/moby.upload.v1.Upload/Pull"])
@@ -67,7 +71,7 @@ struct ClientSessionTunnel: Sendable {
         stores.merge(writable) { $1 }
         guard !stores.isEmpty || !engines.isEmpty else { return }
         let name = "/containerd.services.content.v1.Content/"
-        if !writable.isEmpty { add(ContentWriteService(stores: writable), [name + "Write"]) }
+        if !writable.isEmpty { add(ContentWriteService(stores: writable, contexts: contexts), [name + "Write"]) }
         add(ContentReadService(stores: stores, engines: engines), [name + "Info", name + "Read"])
     }
 

@@ -11,6 +11,7 @@ struct ContentWriteService: RegistrableRPCService {
 
     /// The directories that the node may write to, by store id.
     let stores: [String: String]
+    let contexts: SentContexts?
 
     func registerMethods<Transport: ServerTransport>(with router: inout RPCRouter<Transport>) {
         router.registerHandler(
@@ -21,6 +22,7 @@ struct ContentWriteService: RegistrableRPCService {
             guard let directory = stores[store] else {
                 throw RPCError(code: .permissionDenied, message: "content store \(store) is not offered for writing")
             }
+            contexts?.noteWrite()
             return StreamingServerResponse { writer in
                 do {
                     try await receive(request.messages, into: directory, writer)

@@ -9,6 +9,7 @@ struct DirectoryService: Moby_Filesync_V1_FileSync.ServiceProtocol {
     /// Directories by the name of their source.
     let directories: [String: String]
     let detachment: Detachment?
+    let contexts: SentContexts?
 
     func diffCopy(
         request: StreamingServerRequest<Fsutil_Types_Packet>, context: ServerContext
@@ -24,7 +25,7 @@ struct DirectoryService: Moby_Filesync_V1_FileSync.ServiceProtocol {
         let sender = DirectorySender(
             root: directory, include: patterns[0], exclude: patterns[1], followPaths: patterns[2], resetsOwner: true,
             digests: listsDigests ? .listed(cacheDirectory: ClientCache.path(of: "digests")) : .omitted)
-        let check = detachment?.check(of: directory, request: [[name]] + patterns)
+        let check = detachment?.check(of: directory, request: [[name]] + patterns) ?? contexts?.check(of: metadata)
         return StreamingServerResponse { writer in
             do {
                 try await sender.run(packets: request.messages) { packet in

@@ -14,6 +14,7 @@ struct ExportService: RegistrableRPCService {
     let exporters: [SolveOptions.Exporter]
     /// The engines of the exporters that load into Docker, by exporter index.
     let engines: [Int: DockerEngine]
+    let contexts: SentContexts?
 
     func registerMethods<Transport: ServerTransport>(with router: inout RPCRouter<Transport>) {
         router.registerHandler(
@@ -27,6 +28,7 @@ struct ExportService: RegistrableRPCService {
         guard let index = Int(id), exporters.indices.contains(index) else {
             throw RPCError(code: .notFound, message: "no exporter \(id)")
         }
+        if exporters[index].target != .dockerEngine { contexts?.noteWrite() }
         let image = request.metadata.values("exporter-md-containerimage.digest").first
         return StreamingServerResponse { writer in
             do {

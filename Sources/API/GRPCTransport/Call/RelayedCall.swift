@@ -27,9 +27,11 @@ package struct RelayedCall: Sendable {
     ///
     /// If one side breaks, the other is reset, so that it does not take a partial stream for a complete one.
     ///
-    /// - Throws: the server's status, the error of either transport, or that of `inspect`, which gets each request message.
+    /// - Throws: the server's status, the error of either transport, or that of `inspect`, which gets each request message,
+    ///   or of `inspectResponse`.
     package func relay(
-        to server: HTTP2ClientTransport, inspect: @escaping @Sendable ([UInt8]) throws -> Void = { _ in }
+        to server: HTTP2ClientTransport, inspect: @escaping @Sendable ([UInt8]) throws -> Void = { _ in },
+        inspectResponse: @escaping @Sendable ([UInt8]) throws -> Void = { _ in }
     ) async throws -> Metadata {
         try await server.withBulkCall(method, metadata: metadata) { callee in
             try await withThrowingTaskGroup(of: Metadata?.self) { group in
@@ -42,7 +44,12 @@ package struct RelayedCall: Sendable {
                     callee.connection.finish(callee.state)
                     return nil
                 }
-                group.addTask { try await callee.readResponse(head: respond, messages: send) }
+                group.addTask {
+                    try await callee.readResponse(head: respond) { messages in
+                        try messages.forEach(inspectResponse)
+                        try await send(messages)
+                    }
+                }
                 for try await case let trailers? in group { return trailers }
                 return [:]
             }
