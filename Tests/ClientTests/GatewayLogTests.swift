@@ -33,10 +33,10 @@ import Testing
 
     @Test func `the client's IDs stay valid over two failovers, although each node reuses them`() throws {
         var log = GatewayLog()
-        _ = try log.record("Solve", [1], Self.response(Self.result(from: 1)))
+        _ = try log.record("Solve", [], Self.response(Self.result(from: 1)))
         log.beginReplay()
         try log.verify(Self.response(Self.result(from: 4)), of: log.calls[0])
-        let response = try log.record("Solve", [2], Self.response(Self.result(from: 1, graph: "second")))
+        let response = try log.record("Solve", [], Self.response(Self.result(from: 1, graph: "second")))
         let second = try Moby_Buildkit_V1_Frontend_SolveResponse(serializedBytes: response).result
         #expect(try Self.returned(Self.result(from: 1), by: log) == Self.result(from: 4))
         #expect(try Self.returned(second, by: log) == Self.result(from: 1, graph: "second"))

@@ -33,6 +33,7 @@ struct GatewayLog {
     private(set) var obstacle: String?
     /// The error with which the client has ended the build.
     private(set) var returnedError: Google_Rpc_Status?
+    private(set) var links: LinkedBuilds.Links = LinkedBuilds.Links()
     private var bytes = 0
     private var replayCount = 0
     /// The node's IDs by the client's; a missing one is the same for both.
@@ -48,7 +49,11 @@ struct GatewayLog {
         case "Ping", "Inputs", "Evaluate": return response
         case "Solve":
             var message = try Moby_Buildkit_V1_Frontend_SolveResponse(serializedBytes: response)
+            let inputs: [String: Pb_Definition] = try Moby_Buildkit_V1_Frontend_SolveRequest(serializedBytes: request)
+                .frontendInputs
+            links.inputs.formUnion(inputs.values.compactMap(\.resultVertex))
             message.changeResults { result in
+                if let vertex = result.def.resultVertex { links.results.insert(vertex) }
                 if !result.hasDef { obstacle = "its definition is too large to compare; split it, or run it again" }
                 if replayCount > 0 {
                     // Each coordinator numbers its results from 1.
@@ -146,6 +151,10 @@ struct GatewayLog {
         options.useDeterministicOrdering = true
         return (Digest.of(try message.serializedBytes(options: options) as [UInt8]), results)
     }
+}
+
+extension Pb_Definition {
+    fileprivate var resultVertex: String? { def.last.flatMap { try? Pb_Op(serializedBytes: $0) }?.inputs.first?.digest }
 }
 
 extension Moby_Buildkit_V1_Frontend_SolveResponse {

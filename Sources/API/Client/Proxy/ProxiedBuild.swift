@@ -12,6 +12,8 @@ actor ProxiedBuild {
     private typealias Bridge = Moby_Buildkit_V1_Frontend_LLBBridge.Method
     private typealias ExecMessage = Moby_Buildkit_V1_Frontend_ExecMessage
 
+    private static let divergence: String = "a step that linked targets share has run again for one of them"
+
     let reference: String
     private let client: ProxiedClient
     private let failover = FailoverState()
@@ -24,8 +26,11 @@ actor ProxiedBuild {
     private var loggedAttempt: String?
     /// By the ID of the attempt; fulfilled when the log has been replayed there.
     private var replays: [String: Promise<Void>] = [:]
-    /// Fulfilled when `Solve` has its response.
+    /// Fulfilled when `Solve` has its first response from a node.
     private let solved = Promise<Void>()
+    /// The number of times that `LinkedBuilds` has had the build run again.
+    private var repeats: Int = 0
+    private var returnRequest: [UInt8]?
 
     init(_ reference: String, of client: ProxiedClient) {
         self.reference = reference
@@ -44,10 +49,13 @@ actor ProxiedBuild {
         throw RPCError(proxy: "\(loss), and the build cannot continue on another node, because \(obstacle)")
     }
 
+    /// A repeat at the same node needs another ID than the build that has ended there.
+    private func id(of attempt: ProxyAttempt) -> String { "\(attempt.id)-\(repeats)" }
+
     private func metadata(_ metadata: Metadata, in attempt: ProxyAttempt) -> Metadata {
         var metadata = metadata
-        if firstAttempt ?? attempt.id != attempt.id {
-            metadata.addString(attempt.id, forKey: ClientTraits.attemptHeader)
+        if firstAttempt ?? id(of: attempt) != id(of: attempt) {
+            metadata.addString(id(of: attempt), forKey: ClientTraits.attemptHeader)
         }
         return metadata
     }
@@ -58,6 +66,32 @@ actor ProxiedBuild {
         // The node decides about a reference that is used twice.
         guard sessionID == nil else { return try await client.forward(call, request) }
         sessionID = session
+        defer { client.unlink(reference) }
+        while true {
+            var response: Moby_Buildkit_V1_SolveResponse = try await solveResponse(to: call, request)
+            let runs: String = response.exporterResponse.removeValue(forKey: UsedRun.responseKey) ?? ""
+            switch try await client.verdict(on: reference, with: runs.split(separator: ",").compactMap(UsedRun.init)) {
+            case .respond:
+                try await call.send([response.serializedBytes()])
+                return [:]
+            case .runAgain: try prepareRepeat()
+            case .fail: throw RPCError(proxy: Self.divergence + " each time; run the bake again")
+            }
+        }
+    }
+
+    private func prepareRepeat() throws {
+        if let obstacle {
+            throw RPCError(proxy: "\(Self.divergence), and this target cannot be repeated, because \(obstacle)")
+        }
+        repeats += 1
+        // The response to `Solve` may have overtaken that to `Return`.
+        let method: String = Bridge.Return.descriptor.method
+        if let returnRequest, log.calls.last?.method != method { _ = try log.record(method, returnRequest, []) }
+    }
+
+    private func solveResponse(to call: RelayedCall, _ request: [UInt8]) async throws -> Moby_Buildkit_V1_SolveResponse
+    {
         defer {
             solved.fulfil(())
             for replay in replays.values { replay.fulfil(()) }
@@ -69,7 +103,7 @@ actor ProxiedBuild {
             }
         }
         let response = try await client.repeating { attempt in
-            firstAttempt = firstAttempt ?? attempt.id
+            firstAttempt = firstAttempt ?? id(of: attempt)
             last = attempt
             var headers = metadata(call.metadata, in: attempt)
             for trait in failover.traitsOfNextAttempt(hasOtherNodes: attempt.hasOtherNodes) {
@@ -80,8 +114,7 @@ actor ProxiedBuild {
         } onLoss: {
             try checkIsRepeatable(after: $0)
         }
-        try await call.send([response])
-        return [:]
+        return try Moby_Buildkit_V1_SolveResponse(serializedBytes: response)
     }
 
     // MARK: Gateway calls
@@ -89,6 +122,7 @@ actor ProxiedBuild {
     func gateway(_ call: RelayedCall, _ request: [UInt8]) async throws -> Metadata {
         let response: [UInt8]
         if call.method.method == Bridge.Return.descriptor.method {
+            returnRequest = request
             // Once `Solve` has the build's outcome, no other node will know the build.
             response = try await firstToEnd {
                 try await self.gatewayResponse(to: call, request)
@@ -110,7 +144,8 @@ actor ProxiedBuild {
             let response = try await attempt.unary(call.method, metadata(call.metadata, in: attempt), translated)
             // The next attempt may have read the log already.
             guard attempt.end.outcome == nil else { throw ProxyAttempt.Lost() }
-            if log.isEmpty { loggedAttempt = attempt.id }
+            if log.isEmpty { loggedAttempt = id(of: attempt) }
+            defer { if isRunning { client.link(reference, log.links) } }
             return try log.record(call.method.method, request, response)
         } onLoss: {
             try checkIsRepeatable(after: $0)
@@ -146,13 +181,13 @@ actor ProxiedBuild {
     }
 
     private func replay(in attempt: ProxyAttempt) -> Promise<Void> {
-        let replay = replays[attempt.id] ?? Promise()
-        replays[attempt.id] = replay
+        let replay = replays[id(of: attempt)] ?? Promise()
+        replays[id(of: attempt)] = replay
         return replay
     }
 
     private func waitForReplay(in attempt: ProxyAttempt) async throws {
-        guard isRunning, !log.isEmpty, loggedAttempt != attempt.id else { return }
+        guard isRunning, !log.isEmpty, loggedAttempt != id(of: attempt) else { return }
         let replay = replay(in: attempt)
         try await firstToEnd {
             try await replay.value
@@ -164,7 +199,7 @@ actor ProxiedBuild {
 
     /// Repeats the logged calls; if a response differs, the build fails at the node, so that its record has the reason.
     private func replayLog(in attempt: ProxyAttempt) async {
-        guard !log.isEmpty, loggedAttempt != attempt.id else { return }
+        guard !log.isEmpty, loggedAttempt != id(of: attempt) else { return }
         let headers = metadata([ClientBuild.buildIDKey: .string(reference)], in: attempt)
         log.beginReplay()
         do {
@@ -173,7 +208,7 @@ actor ProxiedBuild {
                 try await log.verify(
                     attempt.unary(method, headers, log.translated(call.request, of: call.method)), of: call)
             }
-            loggedAttempt = attempt.id
+            loggedAttempt = id(of: attempt)
             replay(in: attempt).fulfil(())
         } catch {
             guard !(error is ProxyAttempt.Lost), !Task.isCancelled else { return }

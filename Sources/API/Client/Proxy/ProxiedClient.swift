@@ -30,6 +30,9 @@ final class ProxiedClient: Sendable {
         var sessions: [String: ProxiedSession] = [:]
         /// `ClientTraits.group` for new builds; it changes when a build ends, because later ones cannot share its steps.
         var group = ClientBuild.randomID()
+        var linked: LinkedBuilds = LinkedBuilds()
+        /// Of the builds that wait for linked ones.
+        var verdicts: [String: Promise<LinkedBuilds.Verdict>] = [:]
     }
 
     /// For all sessions, because the output of one target of a bake may lie in the context of another.
@@ -147,6 +150,40 @@ final class ProxiedClient: Sendable {
     }
 
     func session(_ id: String) -> ProxiedSession? { state.withLock { $0.sessions[id] } }
+
+    // MARK: Linked builds
+
+    func link(_ reference: String, _ links: LinkedBuilds.Links) {
+        state.withLock { $0.linked.update(reference, links: links) }
+    }
+
+    /// Waits until the builds that are linked with a finished one have finished too.
+    func verdict(on reference: String, with runs: [UsedRun]) async throws -> LinkedBuilds.Verdict {
+        let verdict: Promise<LinkedBuilds.Verdict> = Promise()
+        decide { state in
+            state.verdicts[reference] = verdict
+            return state.linked.finished(reference, with: runs)
+        }
+        guard try await verdict.value == .runAgain else { return try await verdict.value }
+        proxy.log("repeating build \(reference), because one of its steps has run again for a linked target")
+        contexts.beginAttempt()
+        return .runAgain
+    }
+
+    func unlink(_ reference: String) {
+        decide { state in
+            state.verdicts[reference] = nil
+            return state.linked.remove(reference)
+        }
+    }
+
+    private func decide(_ change: (inout State) -> [String: LinkedBuilds.Verdict]) {
+        let decided: [(Promise<LinkedBuilds.Verdict>?, LinkedBuilds.Verdict)] = state.withLock { state in
+            let verdicts: [String: LinkedBuilds.Verdict] = change(&state)
+            return verdicts.map { (state.verdicts.removeValue(forKey: $0.key), $0.value) }
+        }
+        for (promise, verdict) in decided { promise?.fulfil(verdict) }
+    }
 
     // MARK: Calls
 

@@ -39,6 +39,7 @@ final class Build: BuildHandle {
     let containers = OpenContainers()
     let debugSnapshots: DebugSnapshots
     let proxy = BuildProxy()
+    let usedRuns: Mutex<UsedRuns> = Mutex(UsedRuns())
 
     let node: Coordinator
     let keys: VertexKeys
@@ -371,6 +372,7 @@ final class Build: BuildHandle {
     ) async throws -> BuildResult {
         let call = node.inputProvenance.call(to: name, attributes: attributes, inputs: inputs, by: request.identity)
         await addAccess(of: call)
+        noteInputs(inputs)
         let result = try await requests.recording(call, body)
         let access = await node.solver.allAccess(of: id)
         node.inputProvenance.add(result, of: call, by: request.identity, access: access)
@@ -394,13 +396,14 @@ final class Build: BuildHandle {
                 let caches = try RemoteCacheExports(build: self)
                 let scanned = try await SBOMScan(build: self).added(to: result, attributes: self.request.attributes)
                 let response = try await Export(build: self, node: node, caches: caches).run(scanned)
+                await self.noteRuns(of: scanned)
                 async let recorded: Void = self.startHistoryProvenance(of: result)
                 let cached = try await caches.run(result)
                 await recorded
                 return response.merging(cached) { own, _ in own }
             }
             if let error = await end() { throw error }
-            return response
+            return response.merging(usedRunsResponse) { $1 }
         } catch {
             await end(failure: error is CancellationError ? BuildError.cancelledMessage : "\(error)")
             throw error

@@ -40,6 +40,7 @@ struct Export: Sendable {
         try checkCompatibility(of: exporters)
         let isLazy = !exporters.contains { readsLayers($0, of: result) }
         var trees = exporters.isEmpty ? [] : try await build.trees(of: result, lazily: isLazy)
+        await build.noteRuns(of: result)
         let result = exporters.isEmpty ? result : try await ProvenanceWriter(build: build, node: node).attested(result)
         for (index, exporter) in exporters.map({ compatible($0, for: result) }).enumerated() {
             // The previous exporter may have found corrupt data and rebuilt the result.

@@ -166,7 +166,7 @@ final class InputProvenance: Sendable {
         return digests.allSatisfy { digest in producers.contains { $0.metadata.contains(digest) } }
     }
 
-    private static func result(of definition: Pb_Definition) -> Edge? {
+    static func result(of definition: Pb_Definition) -> Edge? {
         guard let last = definition.def.last, let end = try? Pb_Op(serializedBytes: [UInt8](last)),
             let input = end.inputs.first, let vertex = Digest(input.digest), let output = Int(exactly: input.index)
         else { return nil }
