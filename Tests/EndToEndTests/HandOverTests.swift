@@ -16,17 +16,25 @@ extension EndToEnd {
                 let build = try a.startBuild(
                     context, base: cluster.base, ["--no-cache", "-o", workspace.path + "/out"])
                 try await eventually("the step runs", state: { build.errors }) { build.errors.contains(" begun\n") }
+                let begun: Date = Date()
                 _ = try await b.command(["drain", "a"])
                 try await eventually("the build moves", state: { build.errors + a.log }) {
                     build.errors.contains("is draining; the build fails over to \(b.address)")
                 }
                 #expect(try await a.stop() == 0)
+                try await eventually("top lists the step") {
+                    try await b.command(["top", "--once"]).output.contains("RUN")
+                }
                 let mounts = b.root + "/cache-mounts/"
                 for name in try FileManager.default.contentsOfDirectory(atPath: mounts) {
                     try? Data().write(to: URL(fileURLWithPath: mounts + name + "/go"))
                 }
                 #expect(try await build.end(within: 60).status == 0, "\(build.errors)")
                 #expect(try workspace.text(of: workspace.path + "/out/runs") == "\n")
+                #expect(!build.errors.contains("waiting for another build"))
+                let history: String = try await b.command(["history", "ls", "--format", "json"]).output
+                let created: [Substring] = history.matches(of: /"createdAt": ?"([^"]+)"/).map(\.1)
+                #expect(try created.map { try Date(String($0), strategy: .iso8601) <= begun } == [true], "\(history)")
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }
         }

@@ -21,7 +21,7 @@ final class FailoverState: Sendable {
     func traitsOfNextAttempt(hasOtherNodes: Bool) -> [String] {
         let traits = ["keeps-reference"] + (hasOtherNodes ? ["has-other-nodes"] : [])
         guard hasBegun.exchange(true, ordering: .relaxed) else { return traits }
-        return traits + ["has-moved", "elapsed-seconds=\(start.duration(to: .now).components.seconds)"]
+        return traits + ["has-moved", "elapsed-milliseconds=\(Int(start.duration(to: .now) / .milliseconds(1)))"]
             + crashes.withLock { $0.suffix(Self.crashesMax).map { "crash=" + $0 } }
     }
 

@@ -36,7 +36,7 @@ final class HistoryRecording: Sendable {
     private let needsReplica: Bool
     private let scope: CacheScope
     private let started: Moby_Buildkit_V1_BuildHistoryRecord
-    /// The start of the build, in nanoseconds since 1970.
+    /// The start of this attempt, in nanoseconds since 1970; the record shows that of the first one.
     let created: Int64
     private let result = Mutex<BuildResult?>(nil)
 
@@ -68,6 +68,7 @@ final class HistoryRecording: Sendable {
         ]
         let created = UnixTime.now()
         self.created = created
+        let earlierNanoseconds: Int64 = Int64(max(.zero, request.client.elapsed) / .nanoseconds(1))
         started = .with {
             $0.ref = request.reference
             $0.frontend = frontend
@@ -79,7 +80,7 @@ final class HistoryRecording: Sendable {
                     $0.attrs = SecretRedaction.redactingSecrets(exporter.attributes)
                 }
             }
-            $0.createdAt = StatusMessage.timestamp(created)
+            $0.createdAt = StatusMessage.timestamp(created - earlierNanoseconds)
         }
     }
 

@@ -39,7 +39,7 @@ package struct ClientTraits: Sendable, Hashable {
         func values(_ prefix: String) -> [Substring] {
             headerValues.filter { $0.hasPrefix(prefix) }.map { $0.dropFirst(prefix.count) }
         }
-        elapsed = .seconds(values("elapsed-seconds=").first.flatMap { UInt32($0) } ?? 0)
+        elapsed = .milliseconds(values("elapsed-milliseconds=").first.flatMap { UInt32($0) } ?? 0)
         group = values("group=").first.map(String.init)
         crashes = values("crash=").compactMap { StepAttempt(text: $0) }
     }

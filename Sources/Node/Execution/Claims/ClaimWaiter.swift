@@ -73,23 +73,27 @@ final class ClaimWaiter: Sendable {
     /// Streams the output of the run at `holder` until it ends.
     private func follow(_ holder: PeerID) async {
         let reason = "\(StepActivity.followingWait), which runs this step on \(dialer.name(of: holder))"
-        try? await WaitNotice.during(reason, observer.progress, clock: dialer.clock) { _ in
-            while currentHolder.withLock(\.self) == holder, try await !join(at: holder) {
+        try? await WaitNotice.during(reason, observer.progress, clock: dialer.clock) { isOver in
+            while currentHolder.withLock(\.self) == holder, try await !join(at: holder, ifOwn: isOver) {
                 try await dialer.clock.sleep(for: Self.retryDelay)
             }
         }
     }
 
     /// Joins the holder's run; returns false if the key is not running there, or not yet.
-    private func join(at holder: PeerID) async throws -> Bool {
+    ///
+    /// `ifOwn` is called if the step's own build has started that run, before a failover.
+    private func join(at holder: PeerID, ifOwn: @escaping @Sendable () -> Void) async throws -> Bool {
         defer { isStreaming.withLock { $0 = false } }
         do {
             if holder == dialer.selfID {
                 guard let run = executor.runs.run(of: execution.scopedKey) else { return false }
                 isStreaming.withLock { $0 = true }
+                if run.build == execution.build.id { ifOwn() }
                 return try await run.follow(.init(execution, observer)) != nil
             }
-            return try await executor.remote.join(execution, at: holder, observer) {
+            return try await executor.remote.join(execution, at: holder, observer) { isOwn in
+                if isOwn { ifOwn() }
                 self.isStreaming.withLock { $0 = true }
             }
         } catch {

@@ -33,6 +33,8 @@ final class SharedRun: Sendable {
         var attempts: [StepStart] = []
     }
 
+    /// The build that has started it.
+    let build: BuildID?
     private let outcome = Promise<StepRequest.Outcome>()
     private let state = Mutex(State())
     /// Cancels the step.
@@ -40,7 +42,11 @@ final class SharedRun: Sendable {
     /// Starts a grace period, after which `gracePeriodExpired` must be called with the given number.
     private let orphaned: @Sendable (SharedRun, Int) -> Void
 
-    init(abandon: @escaping @Sendable () -> Void, orphaned: @escaping @Sendable (SharedRun, Int) -> Void) {
+    init(
+        build: BuildID? = nil, abandon: @escaping @Sendable () -> Void,
+        orphaned: @escaping @Sendable (SharedRun, Int) -> Void
+    ) {
+        self.build = build
         self.abandon = abandon
         self.orphaned = orphaned
     }

@@ -153,7 +153,7 @@ package struct Executor: Sendable {
         // A key whose arbiter has changed may run twice here, so each run has its own job.
         let name = "run \(execution.key) \(UUID())"
         let run = SharedRun(
-            abandon: { [jobs] in jobs.cancel(name) },
+            build: execution.build.id, abandon: { [jobs] in jobs.cancel(name) },
             orphaned: {
                 [step = execution.name, build = execution.build, trace = BuildTraceContext.current] run, gracePeriod in
                 BuildTraceContext.$current.withValue(trace) { orphans.keep(run, gracePeriod, step: step, of: build) }

@@ -77,7 +77,7 @@ package struct ExecutionService: NodeComponent {
             return await stream.finish()
         }
         let events = StepEventQueue()
-        events.add(.with { $0.joined = true })
+        events.add(.with { $0.joined = run.build?.rawValue == request.build.id })
         try await serve(stream, events, link) { observer in
             let follower = SharedRun.Follower(observer: observer, session: session, link: link)
             guard let outcome = try await run.follow(follower) else { throw PeerCallError.ended }

@@ -45,10 +45,11 @@ package final class RemoteExecution: NodeComponent {
     /// Streams the events of the peer's run of the same key until it ends, and makes this step's client available to
     /// it.
     ///
-    /// Returns false if the peer is not running the key. `joined` is called for each event of the run.
+    /// Returns false if the peer is not running the key. `joined` is called for each event of the run, and
+    /// with true once if the step's own build has started it.
     func join(
         _ execution: StepRun, at peer: PeerID, _ observer: StepRequest.Observer,
-        joined: @escaping @Sendable () -> Void
+        joined: @escaping @Sendable (_ isOwn: Bool) -> Void
     ) async throws -> Bool {
         let request = joinRequest(execution.request, key: execution.key)
         return try await run(request, on: peer, execution.link, observer, joined: joined) != nil
@@ -57,7 +58,7 @@ package final class RemoteExecution: NodeComponent {
     /// Returns nil if the peer has no run to join.
     private func run(
         _ request: Peerbuild_Peer_V1_ExecuteRequest, on peer: PeerID, _ link: RequesterConnection?,
-        _ observer: StepRequest.Observer, joined: @Sendable () -> Void = {}
+        _ observer: StepRequest.Observer, joined: @Sendable (Bool) -> Void = { _ in }
     ) async throws -> StepRequest.Outcome? {
         var request = request
         for (silent, age) in await dialer.silentPeers() {
@@ -69,7 +70,7 @@ package final class RemoteExecution: NodeComponent {
             try await stream.send(request)
             while true {
                 let message = try await stream.receive(Peerbuild_Peer_V1_ExecuteEvent.self)
-                if message.event != .notRunning(true) { joined() }
+                if message.event != .notRunning(true) { joined(message.event == .joined(true)) }
                 switch message.event {
                 case .notRunning: return nil
                 case .joined: continue

@@ -1427,6 +1427,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
   }
 
   /// The first reply to a request to join: the caller has joined, or there is no such execution.
+  /// `joined` is true if the caller's own build has started the run, before a failover.
   package var joined: Bool {
     get {
       if case .joined(let v)? = event {return v}
@@ -1506,6 +1507,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     /// The index of an input whose layers no holder could provide.
     case inputLost(UInt32)
     /// The first reply to a request to join: the caller has joined, or there is no such execution.
+    /// `joined` is true if the caller's own build has started the run, before a failover.
     case joined(Bool)
     case notRunning(Bool)
     case attemptBegan(Peerbuild_Peer_V1_ExecuteEvent.Attempt)
