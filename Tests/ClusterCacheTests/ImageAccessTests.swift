@@ -101,7 +101,7 @@ import Testing
             await refuseStrangers()
             for node in cluster.nodes {
                 try await Self.pull(pinned, at: node, registryCredentials: ann)
-                try await Self.pull(tag, at: node, registryCredentials: ann)
+                await #expect(throws: BuildError.self) { try await Self.pull(tag, at: node, registryCredentials: ann) }
             }
         }
     }

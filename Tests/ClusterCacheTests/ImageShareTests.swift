@@ -28,16 +28,14 @@ import Testing
             let trees = try await Self.fetch(reference, at: cluster.nodes[..<5], AnonymousCredentials())
             #expect(Set(trees.map { $0.layers.map(\.id) }).count == 1 && trees[0].layers.count == Self.layers)
             try await Self.expectOnce(blobs, at: registry)
+            let pinned: Reference = try await Self.pinned(reference, at: cluster.nodes[0])
             registry.halt()
-            let late = try await Self.fetch(reference, at: cluster.nodes[5...], AnonymousCredentials())
+            let late = try await Self.fetch(pinned, at: cluster.nodes[5...], AnonymousCredentials())
             #expect(late[0].layers.map(\.id) == trees[0].layers.map(\.id))
-            let resolved = try await cluster.nodes[5].parts.metadata.images.resolve(
-                reference, platform: .host, credentials: AnonymousCredentials())
-            #expect(resolved.warning?.contains("cannot reach") == true)
-            #expect(resolved.warning?.contains("resolved it 0 min ago") == true)
+            await #expect(throws: ImageError.self) { _ = try await Self.pinned(reference, at: cluster.nodes[5]) }
             await #expect(throws: (any Error).self) {
                 _ = try await cluster.nodes[5].parts.metadata.images.resolve(
-                    reference, platform: .host, mode: .pull, credentials: AnonymousCredentials())
+                    pinned, platform: .host, mode: .pull, credentials: AnonymousCredentials())
             }
         }
     }
@@ -104,11 +102,19 @@ import Testing
         let reference = try Reference(parsing: registry.host + "/team/base:1")
         try await TestCluster.with(3) { cluster in
             let trees = try await Self.fetch(reference, at: cluster.nodes[1...], AnonymousCredentials())
+            let pinned: Reference = try await Self.pinned(reference, at: cluster.nodes[1])
             registry.halt()
             for blob in blobs { try Self.damage(blob, at: cluster.nodes[1]) }
-            let late = try await Self.fetch(reference, at: cluster.nodes[..<1], AnonymousCredentials())
+            let late = try await Self.fetch(pinned, at: cluster.nodes[..<1], AnonymousCredentials())
             #expect(late[0].layers.map(\.id) == trees[0].layers.map(\.id))
         }
+    }
+
+    /// Returns the reference with the digest to which a node resolves it.
+    private static func pinned(_ reference: Reference, at node: Node) async throws -> Reference {
+        var pinned: Reference = reference
+        pinned.digest = try await node.parts.metadata.images.digest(of: reference, credentials: AnonymousCredentials())
+        return pinned
     }
 
     /// Flips a bit of a blob in a node's store.

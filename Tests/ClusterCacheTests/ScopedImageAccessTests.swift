@@ -208,7 +208,7 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a tag's resolution replaces an unavailable registry only in its scope and below`() async throws {
+    @Test func `the resolve mode local uses a tag's resolution only in its scope and below`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
         _ = try await Pushed.push(to: registry, AnonymousCredentials())
@@ -216,8 +216,10 @@ import Testing
         try await TestCluster.with(2) { cluster in
             try await Self.pull("\(reference)", in: "a/main", at: cluster.nodes[0])
             registry.halt()
-            try await Self.pull("\(reference)", in: "a/main/pr-1", at: cluster.nodes[1])
-            for (scope, node) in [("a", cluster.nodes[0]), ("b", cluster.nodes[1])] {
+            let node: Node = cluster.nodes[0]
+            _ = try await node.parts.metadata.images.digest(
+                of: reference, mode: .local, credentials: try Self.credentials("a/main/pr-1"))
+            for scope in ["a", "b"] {
                 await #expect(throws: ImageError.self) {
                     try await node.parts.metadata.images.digest(
                         of: reference, mode: .local, credentials: try Self.credentials(scope))

@@ -54,6 +54,11 @@ extension EndToEnd {
                 let counted = try await Self.registryBytes(of: cluster)
                 #expect(counted > 12_000_000 && counted < 14_000_000, "\(counted)")
 
+                let digest: String = try await workspace.check(
+                    network.command(
+                        on: "maker",
+                        ["skopeo", "inspect", "--tls-verify=false", "--format", "{{.Digest}}", "docker://" + name]))
+                let pinned: String = name + "@" + digest.trimmingCharacters(in: .newlines)
                 registry.halt()
                 let late = try TestNode(
                     "late", in: workspace, bind: try network.address(of: "late") + ":7946",
@@ -63,7 +68,7 @@ extension EndToEnd {
                 try await late.waitForMember("e", "alive")
                 let tree = workspace.path + "/tree-late"
                 try await late.mustBuild(
-                    try Self.context(name, late, workspace), base: cluster.base, ["-o", "type=local,dest=\(tree)"])
+                    try Self.context(pinned, late, workspace), base: cluster.base, ["-o", "type=local,dest=\(tree)"])
                 #expect(try workspace.text(of: tree + "/sum") == sum)
                 #expect(try await late.status().counters.registryBytesPulled == 0)
                 #expect(try await late.explain().pulledBytes > 12_000_000)

@@ -208,7 +208,7 @@ import Testing
         }
     }
 
-    @Test func `a session waits for an unavailable registry only once`() async throws {
+    @Test func `without its registry a tag fails, and a digest costs a session one request`() async throws {
         let isDown = Mutex(false)
         let server = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(isDown.withLock { $0 } ? 503 : 200, body: Array(#"{"schemaVersion":2}"#.utf8))
@@ -223,12 +223,21 @@ import Testing
             let digest = try await source.digest(of: tag, credentials: Session())
             isDown.withLock { $0 = true }
 
+            let pinned: Reference = try Reference(parsing: "\(tag)@\(digest)")
             let (session, before) = (Session(), server.requests.count)
-            for name in [tag, tag, try Reference(parsing: "\(tag)@\(digest)")] {
+            for name in [pinned, pinned, try Reference(parsing: "\(server.host)/base@\(digest)")] {
                 #expect(try await source.digest(of: name, credentials: session) == digest)
                 #expect(await !source.hasAdmitted(session, to: name))
             }
             #expect(server.requests.count == before + 1)
+
+            let error: ImageError? = await #expect(throws: ImageError.self) {
+                try await source.digest(of: tag, credentials: session)
+            }
+            #expect(try #require(error).description.contains("name the image by its digest"))
+            await #expect(throws: RegistryError.self) {
+                try await source.fetch(tag, platform: .host, credentials: Session())
+            }
         }
         try await server.stop()
     }

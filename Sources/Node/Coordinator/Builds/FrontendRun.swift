@@ -197,9 +197,7 @@ private final class Environment: FrontendEnvironment {
         do {
             found = try await inPool {
                 try await build.progress.around(logName) { [build] vertex in
-                    let found = try await build.resolve(query, shownBy: vertex)
-                    if let warning = found.warning { await build.warn(BuildWarning(vertex: vertex, short: warning)) }
-                    return found
+                    try await build.resolve(query, shownBy: vertex)
                 }
             }
         } catch let error as BuildError {

@@ -49,9 +49,7 @@ package struct SourceMetadata: Sendable {
             let image = try await images.resolve(
                 reference, platform: platform, mode: ImageResolveMode(attribute: mode),
                 credentials: credentials(of: session), progress: progress)
-            var resolved = ResolvedSource(source: source, digest: image.digest, config: image.config)
-            resolved.warning = image.warning
-            return resolved
+            return ResolvedSource(source: source, digest: image.digest, config: image.config)
         case "oci-layout":
             guard let session, let digest = Reference.layoutDigest(name) else {
                 throw BuildError("\(source.identifier): needs a client session and a digest after @")

@@ -11,14 +11,14 @@ internal import SwiftProtobuf
 internal import Tasks
 
 extension PeerService {
-    /// Answers requests for blobs, tags and proofs, and sends the blobs that are small or still arriving.
+    /// Answers requests for blobs, resolutions and proofs, and sends the blobs that are small or still arriving.
     ///
     /// It is never queued: two nodes whose slots are taken by pulls for each other would wait forever, and a slow
     /// registry would take the slots of other scopes.
     package static let image = Self("image", priority: .pull, queuePolicy: .exempt)
 }
 
-/// Shares base images within the cluster: their blobs, the recent resolutions of tags, and the proofs of access.
+/// Shares base images within the cluster: their blobs, the resolutions of digests, and the proofs of access.
 package final class ImageShare: ImageSharing {
     /// The timeout for asking a node for proofs; without its reply, a blob may be downloaded again.
     private static let proofsTimeout = Duration.seconds(2)
@@ -46,7 +46,7 @@ package final class ImageShare: ImageSharing {
 
     package func resolutionFromPeers(
         of reference: Reference, to reader: ResolutionCache.Client
-    ) async -> CachedResolution? {
+    ) async -> Descriptor? {
         let hashes = reader.credentialHashes.map(\.digest).sorted()
         var query = Peerbuild_Peer_V1_ImageMessage.Resolve()
         query.reference = reference.description
@@ -60,11 +60,11 @@ package final class ImageShare: ImageSharing {
             try await stream.send(request.proto)
             return try ShareMessage(decoding: await stream.receive())
         }
-        return answers.compactMap { peer, response -> CachedResolution? in
-            guard case .resolution(let found) = response, let blob = try? found.blob.descriptor() else { return nil }
-            return CachedResolution(
-                descriptor: blob, age: .seconds(Int64(found.ageSeconds)), node: "node " + dialer.name(of: peer))
-        }.min { $0.age < $1.age }
+        for (_, response) in answers {
+            guard case .resolution(let found) = response, let blob = try? found.blob.descriptor() else { continue }
+            if blob.digest == reference.digest { return blob }
+        }
+        return nil
     }
 
     private func hasMirrors(_ reference: Reference) -> Bool {
@@ -106,7 +106,7 @@ package final class ImageShare: ImageSharing {
 
     // MARK: Serving peers
 
-    /// Serves one request for a blob, for a recent resolution of a reference, or for proofs.
+    /// Serves one request for a blob, for the resolution of a digest, or for proofs.
     func serve(_ stream: any PeerStream, blobs: BlobServer) async throws {
         guard let first = try await stream.receive() else { return }
         switch try ShareMessage(decoding: first) {
@@ -127,7 +127,7 @@ package final class ImageShare: ImageSharing {
         await stream.finish()
     }
 
-    /// Sends a recent resolution of a reference that was public or used the requester's credentials.
+    /// Sends the resolution of a reference that was public or used the requester's credentials.
     private func resolve(_ query: Peerbuild_Peer_V1_ImageMessage.Resolve, _ stream: any PeerStream) async throws {
         let hashes = try query.credentialsHashes.map { CredentialsHash(digest: try PeerMessage.digest($0)) }
         let scope = try PeerMessage.scope(query.scope)
@@ -137,12 +137,11 @@ package final class ImageShare: ImageSharing {
         guard query.usesMirrors || !hasMirrors(reference) else {
             return try await stream.refuse("a mirror may have resolved the reference instead of the registry")
         }
-        guard let recent = await resolutions.recent(reference, to: reader) else {
+        guard let known = await resolutions.known(reference, to: reader) else {
             return try await stream.refuse("it has not resolved the reference for these credentials")
         }
         var reply = Peerbuild_Peer_V1_ImageMessage()
-        reply.resolution.blob = Peerbuild_Peer_V1_Blob(recent.descriptor)
-        reply.resolution.ageSeconds = UInt32(clamping: recent.age.components.seconds)
+        reply.resolution.blob = Peerbuild_Peer_V1_Blob(known)
         try await stream.send(reply)
     }
 }

@@ -9,10 +9,10 @@ package protocol ImageSharing: Sendable {
     ///
     /// Throws the registry's error if no peer has the blob and the pull fails.
     func fetchBlob(_ blob: Descriptor, from source: SharedSource) async throws
-    /// Returns a peer's recent resolution of the reference, for use while the registry is unavailable.
+    /// Returns a peer's resolution of a reference with a digest, for use while the registry is unavailable.
     ///
     /// Only resolutions that `reader` may use qualify.
-    func resolutionFromPeers(of reference: Reference, to reader: ResolutionCache.Client) async -> CachedResolution?
+    func resolutionFromPeers(of reference: Reference, to reader: ResolutionCache.Client) async -> Descriptor?
     /// Copies proofs to this node from the few peers that keep those about a blob or an image.
     func fetchProofs(_ wanted: [BlobProof], about subject: Digest) async
     /// Starts to send verified proofs to those peers.
@@ -35,20 +35,6 @@ package struct SharedSource: Sendable {
         self.provider = provider
         self.credentials = credentials
         self.progress = progress
-    }
-}
-
-/// An earlier resolution of a reference.
-package struct CachedResolution: Sendable, Hashable {
-    package var descriptor: Descriptor
-    package var age: Duration
-    /// The name of the node that resolved it, for messages.
-    package var node: String
-
-    package init(descriptor: Descriptor, age: Duration, node: String) {
-        self.descriptor = descriptor
-        self.age = age
-        self.node = node
     }
 }
 

@@ -23,7 +23,7 @@ extension RegistryImageSource {
         try await Self.wrappingErrors(reference) {
             let access = access(reference, credentials) { _ in }
             let savedImage = try await openSaved(reference, credentials)
-            let root = if let savedImage { savedImage.root } else { try await self.root(mode, access).0 }
+            let root = if let savedImage { savedImage.root } else { try await self.root(mode, access) }
             // Nothing can be attached to a saved image.
             func referrers(of digest: Digest) async throws -> [Descriptor] {
                 savedImage == nil ? try await access.repository.referrers(of: digest) : []

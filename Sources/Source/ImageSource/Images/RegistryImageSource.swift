@@ -44,9 +44,9 @@ package final class RegistryImageSource: Sendable {
                 return ResolvedImage(digest: image.root.digest, config: loaded.config)
             }
             let access = access(reference, credentials, progress)
-            let (root, warning) = try await root(mode, access)
+            let root: Descriptor = try await root(mode, access)
             let loaded = try await loader.load(root, for: platform, from: access.provider, access: access.blobs)
-            return ResolvedImage(digest: root.digest, config: loaded.config, warning: warning)
+            return ResolvedImage(digest: root.digest, config: loaded.config)
         }
     }
 
@@ -57,7 +57,7 @@ package final class RegistryImageSource: Sendable {
     ) async throws -> Digest {
         try await Self.wrappingErrors(reference) {
             if let image = try await openSaved(reference, credentials) { return image.root.digest }
-            return try await root(mode, access(reference, credentials, progress)).0.digest
+            return try await root(mode, access(reference, credentials, progress)).digest
         }
     }
 
@@ -207,13 +207,11 @@ package final class RegistryImageSource: Sendable {
         let id = "resolve \(reference)"
         progress(.started(id))
         let root: Descriptor
-        var warning: String?
         if isAuthorized, let digest = reference.digest {
             root = ImageLoader.root(digest)
         } else {
-            (root, warning) = try await self.root(.standard, access)
+            root = try await self.root(.standard, access)
         }
-        if let warning { progress(.done("warning: " + warning)) }
         try attributes.check(root.digest, of: reference.description)
         // Checked again, because a tag may have moved since the coordinator's check.
         try await access.blobs.require(
@@ -294,25 +292,24 @@ package final class RegistryImageSource: Sendable {
             repository: repository, provider: shared ?? blobs, source: source, credentials: credentials, blobs: check)
     }
 
-    /// Resolves a reference to its root descriptor, with a warning if a stale resolution was used.
-    func root(_ mode: ImageResolveMode, _ access: Access) async throws -> (Descriptor, warning: String?) {
+    /// Resolves a reference to its root descriptor.
+    func root(_ mode: ImageResolveMode, _ access: Access) async throws -> Descriptor {
         let found = try await currentRoot(mode, access)
-        guard let pinned = try await access.credentials.pinned(access.reference, at: found.0.digest) else {
+        guard let pinned = try await access.credentials.pinned(access.reference, at: found.digest) else {
             return found
         }
         return try await currentRoot(mode, self.access(pinned, access.credentials, access.source.progress))
     }
 
-    private func currentRoot(_ mode: ImageResolveMode, _ access: Access) async throws -> (Descriptor, warning: String?)
-    {
+    private func currentRoot(_ mode: ImageResolveMode, _ access: Access) async throws -> Descriptor {
         let (reference, session) = (access.reference, access.credentials.session)
-        if let known = await resolutions.answer(to: session, reference) { return (known, nil) }
+        if let known = await resolutions.answer(to: session, reference) { return known }
         if mode != .pull, let known = await resolutions.fallback(for: session, reference) { return known }
         if mode == .local, access.repository.maySkipRequest,
             let known = await resolutions.known(reference, to: try await access.client()),
             loader.content.contains(known.digest)
         {
-            return (known, nil)
+            return known
         }
         do {
             let root = try await access.repository.resolve()
@@ -321,9 +318,9 @@ package final class RegistryImageSource: Sendable {
                 credentialHashes: access.credentials.credentialHashes, scope: access.credentials.scope,
                 hasNodeCredentials: access.repository.hasUsedNodeCredentials)
             await resolutions.set(reference, root, session: session, client: client)
-            return (root, nil)
+            return root
         } catch let error as RegistryError where error.isTransient && mode != .pull {
-            let known = try await recent(access, instead: error)
+            let known: Descriptor = try await earlierResolution(access, instead: error)
             await resolutions.setFallback(known, for: session, reference)
             return known
         }
@@ -345,20 +342,21 @@ package final class RegistryImageSource: Sendable {
         await resolutions.markServed(host, manifest)
     }
 
-    /// Falls back to a recent resolution for these credentials while the registry is unavailable; rethrows `error` if
-    /// there is none.
-    private func recent(_ access: Access, instead error: RegistryError) async throws -> (Descriptor, warning: String?) {
-        let reference = access.reference
-        let client = try await access.client()
-        var known = await resolutions.recent(reference, to: client)
-        if known == nil { known = await sharing?.resolutionFromPeers(of: reference, to: client) }
-        guard let known else { throw error }
-        // A reference with a digest cannot be stale.
-        guard reference.digest == nil else { return (known.descriptor, nil) }
-        let minutes = known.age.components.seconds / 60
-        let warning =
-            "\(reference.familiar): \(error.reason); using \(known.descriptor.digest), "
-            + "to which \(known.node) resolved it \(minutes) min ago"
-        return (known.descriptor, warning)
+    /// Returns what the unavailable registry has answered earlier for a digest and these credentials, or throws `error`.
+    private func earlierResolution(_ access: Access, instead error: RegistryError) async throws -> Descriptor {
+        let reference: Reference = access.reference
+        // A pipeline may have pushed a fixed base image since the tag was last resolved.
+        guard reference.digest != nil else {
+            var explained: RegistryError = error
+            explained.detail += error.detail.isEmpty ? Self.tagRemedy : "; " + Self.tagRemedy
+            throw explained
+        }
+        let client: ResolutionCache.Client = try await access.client()
+        if let known = await resolutions.known(reference, to: client) { return known }
+        guard let known = await sharing?.resolutionFromPeers(of: reference, to: client) else { throw error }
+        return known
     }
+
+    private static let tagRemedy: String =
+        "only the registry can resolve a tag, so build again when it answers, or name the image by its digest"
 }

@@ -3,7 +3,7 @@ internal import Interfaces
 package import OCI
 package import Registry
 
-/// Caches resolved references for the rest of a session, and as a fallback while a registry is down.
+/// Caches resolved references for the rest of a session, and digests also for the time that a registry is down.
 ///
 /// An entry is valid for the session that resolved it, and for clients with the same credentials. All other clients
 /// must query the registry before they may use a cached image. A tag's entry is valid only in the scope that resolved
@@ -13,8 +13,6 @@ package actor ResolutionCache {
     private static let countMax = 4096
     /// The maximum number of clients per reference.
     private static let clientsMax = 16
-    /// The maximum age of a tag's resolution that may replace an unavailable registry.
-    package static let staleTagMaxAge = Duration.seconds(24 * 3600)
 
     /// What a client has presented to a registry, or can present.
     package struct Client: Sendable, Hashable {
@@ -40,7 +38,6 @@ package actor ResolutionCache {
     private struct Entry {
         var client: Client
         var descriptor: Descriptor
-        var at: ContinuousClock.Instant
     }
 
     /// A manifest that a registry host has served.
@@ -52,20 +49,18 @@ package actor ResolutionCache {
     private var entries: [Reference: [Entry]] = [:]
     private var order: [Reference] = []
     private var sessions = SessionCache<Reference, Descriptor>()
-    private var fallbacks = SessionCache<Reference, (Descriptor, warning: String?)>()
+    private var fallbacks = SessionCache<Reference, Descriptor>()
     private var served: Set<ServedManifest> = []
 
     package init() {}
 
     /// Returns the earlier resolution that this session uses because the registry was unavailable.
-    func fallback(for session: (any AnyObject & Sendable)?, _ reference: Reference) -> (Descriptor, warning: String?)? {
+    func fallback(for session: (any AnyObject & Sendable)?, _ reference: Reference) -> Descriptor? {
         fallbacks[session, reference]
     }
 
-    func setFallback(
-        _ found: (Descriptor, warning: String?), for session: (any AnyObject & Sendable)?, _ reference: Reference
-    ) {
-        for name in Self.names(of: reference, found.0) { fallbacks[session, name] = found }
+    func setFallback(_ found: Descriptor, for session: (any AnyObject & Sendable)?, _ reference: Reference) {
+        for name in Self.names(of: reference, found) { fallbacks[session, name] = found }
     }
 
     /// Returns the resolution from this session.
@@ -74,20 +69,8 @@ package actor ResolutionCache {
     }
 
     /// Returns the latest resolution that needed no credentials other than the reader's.
-    func known(_ reference: Reference, to reader: Client) -> Descriptor? {
-        newest(reference, reader)?.descriptor
-    }
-
-    /// Like `known`, but only if the resolution is recent enough to replace an unavailable registry.
-    package func recent(_ reference: Reference, to reader: Client) -> CachedResolution? {
-        guard let known = newest(reference, reader) else { return nil }
-        let age = known.at.duration(to: .now)
-        guard reference.digest != nil || age <= Self.staleTagMaxAge else { return nil }
-        return CachedResolution(descriptor: known.descriptor, age: age, node: "this node")
-    }
-
-    private func newest(_ reference: Reference, _ reader: Client) -> Entry? {
-        entries[reference]?.last { reader.mayUseResolution(of: $0.client) }
+    package func known(_ reference: Reference, to reader: Client) -> Descriptor? {
+        entries[reference]?.last { reader.mayUseResolution(of: $0.client) }?.descriptor
     }
 
     /// Records a resolution under both its tag and its digest.
@@ -95,7 +78,7 @@ package actor ResolutionCache {
         _ reference: Reference, _ descriptor: Descriptor, session: (any AnyObject & Sendable)?, client: Client
     ) {
         for name in Self.names(of: reference, descriptor) {
-            var answer = Entry(client: client, descriptor: descriptor, at: .now)
+            var answer = Entry(client: client, descriptor: descriptor)
             // A digest resolves to the same image for everyone.
             if name.digest != nil { answer.client.scope = .root }
             sessions[session, name] = descriptor

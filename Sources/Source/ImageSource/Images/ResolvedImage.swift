@@ -6,13 +6,11 @@ package struct ResolvedImage: Sendable, Hashable {
     package var digest: Digest
     /// The image config JSON, byte for byte.
     package var config: [UInt8]
-    /// A warning that the resolution is stale, because the registry was unavailable.
-    package var warning: String?
 }
 
 /// The attribute `image.resolvemode`, which controls the use of cached resolutions.
 package enum ImageResolveMode: String, Sendable, Hashable {
-    /// Query the registry, and fall back to a recent resolution if it is unavailable.
+    /// Query the registry, and for a digest fall back to an earlier resolution if it is unavailable.
     case standard = "default"
     /// Query the registry, without a fallback.
     case pull
