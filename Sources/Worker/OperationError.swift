@@ -25,6 +25,8 @@ package enum OperationError: Error, Hashable, Sendable {
     case deviceMissing(String)
     /// The operation cannot run on a rootless node; the text has the reason and remedy.
     case needsRoot(String)
+    /// The step should have had a network, and this node could not give it one; the text has the reason and remedy.
+    case noNetwork(String)
     /// The step is for an operating system other than Linux.
     case platformUnsupported(requested: String, host: String)
     /// A system call on the operation's files failed.
@@ -59,6 +61,7 @@ extension OperationError: CustomStringConvertible {
         case .groupNotFound(let name): "unable to find group \(name): no matching entries in group file"
         case .entitlementMissing(let name): "\(name) is not allowed"
         case .deviceMissing(let text), .needsRoot(let text): text
+        case .noNetwork(let reason): "the step has no network: \(reason)"
         case .platformUnsupported(let requested, let host):
             "cannot run a step for \(requested) on \(host): steps run on Linux only"
         case .system(let error): error.description

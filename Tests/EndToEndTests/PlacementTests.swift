@@ -119,11 +119,36 @@ extension EndToEnd {
 
                 try await first.drain([second])
                 let refused = try await ping("nowhere")
-                #expect(refused.errors.contains("a: gives steps no network; b: is cordoned"), "\(refused.errors)")
+                #expect(refused.errors.contains("a: gives steps no network"), "\(refused.errors)")
+                #expect(refused.errors.contains("b: is cordoned"), "\(refused.errors)")
 
                 try await workspace.check(network.command(on: "a", ["nft", "delete table inet wall"]))
                 try await Self.wait(for: "no-step-network", of: "a", at: first, toBe: false)
                 #expect(try await ping("again").status == 0)
+            }
+        }
+
+        @Test func `a step that ignores a failed download fails if the only node has lost its network`() async throws {
+            try await withWorkspace { workspace in
+                let network: NamespaceNetwork = try await NamespaceNetwork.make(["a", "web"], in: workspace)
+                let cluster: TestCluster = try await TestCluster.start(["a"], in: workspace, network: network)
+                let web: String = try network.address(of: "web")
+                func build(_ step: String) async throws -> Command.Result {
+                    try await cluster["a"].build(workspace.context("FROM base\nRUN \(step)\n"), base: cluster.base)
+                }
+                // The connection is refused, which is no fault of the network.
+                #expect(try await build("wget -qO- http://\(web):9/ | sh").status == 0)
+
+                let wall: String =
+                    "table inet wall { chain passing { type filter hook forward priority 0; policy drop; }; }"
+                try await workspace.check(network.command(on: "a", ["nft", wall]))
+                // A cached result would let the second build succeed.
+                for _ in 0..<2 {
+                    let result: Command.Result = try await build("timeout 2 wget -qO- http://\(web):9/ | sh")
+                    #expect(result.status == 1)
+                    #expect(result.errors.contains("firewall does not forward"), "\(result.errors)")
+                }
+                #expect(try await build("--network=none true").status == 0)
             }
         }
 

@@ -66,13 +66,20 @@ import Testing
         #expect(names(node(1, Self.arm64)) == ["arm64", "arm/v7", "arm/v6"])
     }
 
-    @Test func `a step runs without a network only if no node has one`() {
-        var wanted = PlacementConstraints()
+    @Test func `a step runs without a network only if all suitable nodes are configured so`() throws {
+        var wanted = PlacementConstraints(platform: Self.amd64)
         wanted.needsNetwork = true
-        let isolated = node(1, Self.amd64, .noStepNetwork)
+        let isolated = node(1, Self.amd64, [.noStepNetwork, .stepNetworkDisabled])
         #expect(eligible(wanted, [isolated, node(2)]) == ["n2"])
         #expect(eligible(wanted, [isolated, node(2, condition: .draining)]) == ["n2"])
         #expect(eligible(wanted, [isolated]) == ["n1"])
+        #expect(eligible(wanted, [isolated, node(2, Self.arm64)]) == ["n1"])
+        var broken: NodeInfo = node(3, Self.amd64, .noStepNetwork)
+        broken.networkProblem = "nft is missing"
+        #expect(eligible(wanted, [broken]) == [])
+        #expect(eligible(wanted, [isolated, broken]) == [])
+        #expect(
+            try #require(wanted.explanation(among: [broken])).contains("n3: gives steps no network: nft is missing"))
     }
 
     @Test(arguments: [

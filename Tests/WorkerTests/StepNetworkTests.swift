@@ -113,4 +113,17 @@ internal import Testing
             !NetworkNamespace.showsNoTraffic(silent.replacing("Datagrams                \t0", with: "Datagrams \t1")))
         #expect(!NetworkNamespace.showsNoTraffic("unreadable"))
     }
+
+    @Test(arguments: [
+        ("Tcp: ActiveOpens AttemptFails RetransSegs\nTcp: 5 0 0", false),
+        ("Tcp: ActiveOpens AttemptFails RetransSegs\nTcp: 5 1 0", true),
+        ("Tcp: ActiveOpens AttemptFails RetransSegs\nTcp: 5 0 1", true),
+        ("Udp: InDatagrams NoPorts OutDatagrams\nUdp: 2 0 2", false),
+        ("Udp: InDatagrams NoPorts OutDatagrams\nUdp: 1 0 2", true),
+        ("Icmp: InMsgs InEchoReps OutEchos\nIcmp: 1 0 1", true),
+        ("Udp6InDatagrams \t0\nUdp6OutDatagrams \t1", true),
+    ])
+    func `counters show packets that got no answer`(counters: String, isUnanswered: Bool) {
+        #expect(NetworkNamespace.showsUnansweredTraffic(counters) == isUnanswered)
+    }
 }

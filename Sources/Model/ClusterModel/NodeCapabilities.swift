@@ -8,6 +8,8 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
 
     /// Steps on the node have only loopback, unless they use the host's network.
     package static let noStepNetwork = NodeCapabilities(rawValue: 1 << 0)
+    /// `noStepNetwork` is the choice of `--network-mode none`, and no fault.
+    package static let stepNetworkDisabled: NodeCapabilities = NodeCapabilities(rawValue: 1 << 22)
     /// The node has at least one CDI device.
     ///
     /// Device names do not fit into gossip, so the executor checks them.

@@ -17,6 +17,8 @@ package struct NodeInfo: Hashable, Sendable {
     package var labels: [String: String] = [:]
     /// The entitlements, emulators, devices and step network that the node offers.
     package var capabilities: NodeCapabilities = []
+    /// The reason for `noStepNetwork`, which only the node itself knows.
+    package var networkProblem: String?
     /// Nil if the node has not announced it yet.
     package var memory: NodeMemory?
     package var slots: Int

@@ -64,8 +64,9 @@ package struct PlacementConstraints: Hashable, Sendable {
 
     /// Returns the constraints to enforce in a cluster of these nodes.
     ///
-    /// A platform or a network that no suitable node has is not required: a single builder would try the step too, and
-    /// many such steps succeed. A missing level of amd64 leaves the architecture required.
+    /// A platform that no suitable node has is not required: a single builder would try the step too, and many such
+    /// steps succeed. A missing level of amd64 leaves the architecture required.
+    /// A network is required unless all suitable nodes are configured to give steps none.
     /// Emulation is ruled out while a node can take the step natively.
     /// Memory is an estimate, so a step that fits no node is tried on the largest ones.
     package func resolved(among nodes: [NodeInfo]) -> PlacementConstraints {
@@ -81,14 +82,17 @@ package struct PlacementConstraints: Hashable, Sendable {
         resolved.memoryBytes = 0
         guard platform != nil || needsNetwork else { return resolved }
         // Draining and excluded nodes count: a step must not lose its network because a node is cordoned.
-        func isOffered(_ constraints: PlacementConstraints) -> Bool {
+        func isOffered(_ constraints: PlacementConstraints, by nodes: [NodeInfo]) -> Bool {
             nodes.contains { $0.condition != .notReady && constraints.unmet(by: $0).isEmpty }
         }
         resolved.needsNetwork = false
-        if !isOffered(resolved), platform?.amd64Level != 1 { resolved.platform?.variant = nil }
-        if !isOffered(resolved) { resolved.platform = nil }
-        resolved.needsNetwork = needsNetwork
-        if !isOffered(resolved) { resolved.needsNetwork = false }
+        if !isOffered(resolved, by: nodes), platform?.amd64Level != 1 { resolved.platform?.variant = nil }
+        if !isOffered(resolved, by: nodes) { resolved.platform = nil }
+        if needsNetwork {
+            // A node whose network is broken counts: elsewhere, the step could succeed without its downloads.
+            let withNetwork: [NodeInfo] = nodes.filter { !$0.capabilities.contains(.stepNetworkDisabled) }
+            resolved.needsNetwork = isOffered(resolved, by: withNetwork)
+        }
         var native = resolved
         native.allowsEmulation = false
         let runsNatively =
@@ -100,7 +104,7 @@ package struct PlacementConstraints: Hashable, Sendable {
     /// Whether one of the nodes takes the vertex, so that there is no reason to wait for a new node.
     ///
     /// The first node is the coordinator, which takes its own steps also while it drains. A missing network is not
-    /// waited for: `resolved` drops that requirement.
+    /// waited for: the step fails at once, or `resolved` drops that requirement.
     package func canBePlaced(among nodes: [NodeInfo]) -> Bool {
         var required = self
         required.needsNetwork = false
@@ -220,7 +224,7 @@ private enum Requirement: Hashable {
         case .platform(let platform):
             "is \(node.platforms?.first?.description ?? "another platform") without an emulator for "
                 + platform.architecture
-        case .network: "gives steps no network"
+        case .network: "gives steps no network" + (node.networkProblem.map { ": " + $0 } ?? "")
         case .egressControl: "has no recording proxy and no egress lists"
         case .isolation: "shares its network or processes with steps"
         case .slot: "only coordinates (--slots 0)"

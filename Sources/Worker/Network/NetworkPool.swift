@@ -206,6 +206,13 @@ final class NetworkPool: Sendable {
         }
     }
 
+    /// Probes the network now, and returns why steps had none at some time after `start`; nil if no probe has failed.
+    func outage(since start: ContinuousClock.Instant) -> String? {
+        probe(maxAge: .zero)
+        guard let failedAt, failedAt > start else { return nil }
+        return problem ?? "the machine's firewall had lost the node's rules; they are restored, so build again"
+    }
+
     private func sendProbe() -> Bool {
         do {
             let router = try connectedRouter()
@@ -340,20 +347,46 @@ extension NetworkNamespace {
     /// Whether no step has sent traffic in this namespace.
     ///
     /// Traffic leaves state behind, such as ports in TIME_WAIT and replies in flight.
-    var isUnused: Bool {
-        let counters = try? run {
+    var isUnused: Bool { counters.map(Self.showsNoTraffic) ?? false }
+
+    /// Whether a connection has failed or has repeated a segment, or a datagram or ping got no reply.
+    ///
+    /// A probe takes a tenth of a second, so only such a step is followed by one.
+    var hasUnansweredTraffic: Bool { counters.map(Self.showsUnansweredTraffic) ?? true }
+
+    private var counters: String? {
+        try? run {
             ["snmp", "snmp6"].map { FileDescriptor.text(at: "/proc/thread-self/net/\($0)") ?? "" }.joined(
                 separator: "\n")
         }
-        return counters.map(Self.showsNoTraffic) ?? false
+    }
+
+    private static func words(of counters: String) -> [[String]] {
+        // This runs after every step, and splitting characters instead of bytes takes a millisecond.
+        Array(counters.utf8).split { $0 == UInt8(ascii: "\n") }.map { line in
+            line.split { $0 <= UInt8(ascii: " ") }.map { String(decoding: $0, as: UTF8.self) }
+        }
+    }
+
+    /// Returns whether the kernel's counters (`/proc/net/snmp` followed by `snmp6`) show packets without an answer.
+    static func showsUnansweredTraffic(_ counters: String) -> Bool {
+        let lines: [[String]] = words(of: counters)
+        var counts: [String: Int] = [:]
+        for (names, values) in zip(lines, lines.dropFirst()) where names.first == values.first {
+            for (name, value) in zip(names, values).dropFirst() { counts[names[0].dropLast() + name] = Int(value) }
+        }
+        for line in lines where line.count == 2 { counts[line[0]] = Int(line[1]) }
+        if ["TcpAttemptFails", "TcpRetransSegs"].contains(where: { counts[$0, default: 0] > 0 }) { return true }
+        let exchanges: [(sent: String, received: String)] = [
+            ("UdpOutDatagrams", "UdpInDatagrams"), ("Udp6OutDatagrams", "Udp6InDatagrams"),
+            ("IcmpOutEchos", "IcmpInEchoReps"), ("Icmp6OutEchos", "Icmp6InEchoReplies"),
+        ]
+        return exchanges.contains { counts[$0.sent, default: 0] > counts[$0.received, default: 0] }
     }
 
     /// Returns whether the kernel's counters (`/proc/net/snmp` followed by `snmp6`) show that nothing was sent.
     static func showsNoTraffic(_ counters: String) -> Bool {
-        // This runs after every step, and splitting characters instead of bytes takes a millisecond.
-        let lines = Array(counters.utf8).split { $0 == UInt8(ascii: "\n") }.map { line in
-            line.split { $0 <= UInt8(ascii: " ") }.map { String(decoding: $0, as: UTF8.self) }
-        }
+        let lines: [[String]] = words(of: counters)
         let sent = ["Tcp:": ["ActiveOpens", "PassiveOpens"], "Udp:": ["OutDatagrams"], "Icmp:": ["OutMsgs"]]
         var checked = 0
         for (names, values) in zip(lines, lines.dropFirst()) {

@@ -3,7 +3,7 @@ package import HTTP
 
 /// The network of steps that use the default mode; the values match buildkitd's `networkMode`.
 package enum StepNetworkMode: String, Sendable, CaseIterable {
-    /// An isolated network, or no network if the host cannot provide one.
+    /// An isolated network; if the host cannot provide one, the node runs only steps that ask for none.
     case automatic = "auto"
     /// An isolated network; the node fails to start if the host cannot provide one.
     case bridge

@@ -289,6 +289,11 @@ package final class ContainerExecutor: Sendable {
         defer { container.release() }
         let mounts = container.mounts
         let (run, specification) = try container.prepareRun(runtime)
+        // The self-test belongs to no build, and must pass so that steps with `--network=none` can run.
+        if case .none(let reason?) = specification.network, request.context.build != nil {
+            throw OperationError.noNetwork(reason)
+        }
+        let started: ContinuousClock.Instant = .now
         try warnOfRestoredGitIndexes(request)
         let monitor = ResourceMonitor(container.limit(timeout: configuration.limits.timeout))
         let code = try run.run(
@@ -296,8 +301,12 @@ package final class ContainerExecutor: Sendable {
             agents: agents)
         try checkLimits(request, run, monitor, code: code)
         let capture = try container.finishEgress()
-        container.beginCleanup()
         let hasFailed = !meta.accepts(exitCode: code)
+        // `wget -O- URL | sh` succeeds without a network, and its result would be cached.
+        if !hasFailed, container.hasUnansweredTraffic, let reason = networks.outage(since: started) {
+            throw OperationError.noNetwork(reason)
+        }
+        container.beginCleanup()
         // A shell may ignore a failed write, and the step would then be cached with incomplete files.
         let wasFull = monitor.freeSpace.wasFull(hasFailed: hasFailed)
         if hasFailed {

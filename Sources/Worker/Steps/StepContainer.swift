@@ -190,6 +190,12 @@ final class StepContainer {
     /// Stops the recording proxy or the egress filter after the container has exited, and returns the proxy's capture.
     func finishEgress() throws -> ProxyCapture? { try egress.take()?.finish() }
 
+    /// Whether the step has a network of its own, in which some of its packets got no answer.
+    var hasUnansweredTraffic: Bool {
+        guard case .own(let namespace, _)? = try? network?.connection() else { return false }
+        return namespace.hasUnansweredTraffic
+    }
+
     /// Starts to release the cgroup, bundle and network on a separate thread, so that a commit can run in parallel.
     func beginCleanup() {
         executor.limiter.remove(cgroup)

@@ -11,7 +11,7 @@ extension NodeConfiguration {
         NodeCapabilities(entitlements: Array(worker.entitlements))
             .union(process.signCertificate == nil ? [] : .login)
             .union(isolatesSteps ? [] : .noStepIsolation).union(isUntrustedNode ? .untrusted : [])
-            .union(worker.networkMode == .none ? .noStepNetwork : [])
+            .union(worker.networkMode == .none ? [.noStepNetwork, .stepNetworkDisabled] : [])
     }
 
     /// Whether steps have a network and processes of their own.

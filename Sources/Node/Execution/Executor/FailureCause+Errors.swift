@@ -45,7 +45,7 @@ extension FailureCause {
         case .runtimeMissing: .node(.runtime)
         case .deviceMissing: .node(.device)
         case .needsRoot: .node(.privileges)
-        case .notStarted, .platformUnsupported: .unknown
+        case .notStarted, .platformUnsupported, .noNetwork: .unknown
         // An operation's mounts can cause these too, so the probe of the runtime decides.
         case .system(let error) where error.code == EROFS || error.code == EIO: .unknown
         case .system(let error): isOfPaths(error.code) ? .work : of(error)

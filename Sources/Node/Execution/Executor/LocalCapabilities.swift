@@ -57,7 +57,8 @@ package final class LocalCapabilities: NodeComponent {
         }
         node.capabilities.formUnion(current.capabilities)
         node.memory = current.memory
-        if steps.networkProblem != nil { node.capabilities.insert(.noStepNetwork) }
+        node.networkProblem = steps.networkProblem
+        if node.networkProblem != nil { node.capabilities.insert(.noStepNetwork) }
         return node
     }
 
@@ -112,7 +113,9 @@ package final class LocalCapabilities: NodeComponent {
     func lostNetwork(
         during execution: StepRequest, since start: ContinuousClock.Instant, _ error: any Error
     ) async -> Bool {
-        guard execution.constraints.needsNetwork, case OperationError.exit = error else { return false }
+        guard execution.constraints.needsNetwork else { return false }
+        if case OperationError.noNetwork = error { return true }
+        guard case OperationError.exit = error else { return false }
         await steps.probeNetwork(maxAge: .zero)
         return steps.networkFailedAt.map { $0 > start } ?? false
     }
