@@ -176,6 +176,21 @@ import Transfer
         }
     }
 
+    @Test(arguments: ["@0", "@-2", "@1700000000"], [false, true])
+    func `an edit that keeps the size and a whole-second time arrives`(time: String, listsDigests: Bool) async throws {
+        try await Self.with { sources, snapshots, directory in
+            let client: DirectorySession = Self.client(of: directory, sharedKey: "key", listsDigests: listsDigests)
+            try Self.shell("seq 99999 > large", in: directory)
+            for version in [1, 1, 2] {
+                try Self.shell("{ echo \(version); seq 9999; } > lock; touch -d \(time) lock", in: directory)
+                try await Self.expectExact(sources, client, snapshots, directory)
+            }
+            // Only a client without digests sends the unchanged file, and no client sends one with a precise time.
+            #expect(client.syncs[1].contains("lock") != listsDigests)
+            #expect(!client.syncs[1].contains("large"))
+        }
+    }
+
     /// The difference between two directories of 200 files, apart from the content of the last file.
     enum Twin: CaseIterable { case lastFileIsNewest, timesAreWholeSeconds, mostTimesDiffer }
 

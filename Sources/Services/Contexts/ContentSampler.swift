@@ -33,12 +33,12 @@ struct ContentSampler {
     /// The files to compare, once the list is complete.
     ///
     /// The sample contains the newest small files, because two copies of a project differ in the files written last.
-    /// Without a key, a whole-second time proves nothing, since archives and reproducible checkouts give it to many
-    /// files. If most files differ, the rest are assumed to match by chance.
+    /// A whole-second time proves nothing, since archives and reproducible checkouts give it to many files and to each
+    /// of their versions. Without a key, if most files differ, the rest are assumed to match by chance.
     var chosen: [Candidate] {
         if isKeyless, changed >= candidates.count { return candidates }
         let factor = isKeyless ? Self.keylessFactor : 1
-        let isUnproven = { (file: Candidate) in isKeyless && file.modified % 1_000_000_000 == 0 }
+        let isUnproven = { (file: Candidate) in file.modified % 1_000_000_000 == 0 }
         var remainingBytes = Self.bytesMax * factor
         var sample: [Candidate] = []
         let small = candidates.filter { $0.size <= Self.fileBytesMax * factor && !isUnproven($0) }
