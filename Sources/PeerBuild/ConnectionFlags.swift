@@ -77,6 +77,26 @@ struct ConnectionFlags: ParsableArguments {
         return flags
     }
 
+    /// Checks that `local` leads to the node that the user means, for a command that stops it.
+    ///
+    /// - Throws: `CommandError` if a variable names another node, or if the first of several addresses would be used.
+    func requireOneNode(environment: [String: String]) throws {
+        let target: Choice = try local.choice(environment: environment)
+        if target.isExplicit, target.addresses.count > 1 {
+            throw CommandError(
+                usage: "\(target.addresses.map(\.description).joined(separator: " and ")) may be different nodes; "
+                    + "name the one to stop with --addr")
+        }
+        guard !target.isExplicit, contextName == nil else { return }
+        let harmless: [String] = ["", ClientContext.defaultName, target.addresses[0].description]
+        for variable in [Self.contextVariable, "PEERBUILD_HOST", "BUILDKIT_HOST"] {
+            guard let value = environment[variable], !harmless.contains(value) else { continue }
+            throw CommandError(
+                usage: "$\(variable) is \(value), which may lead to any node; name the one to stop with --addr, "
+                    + "or use --context \(ClientContext.defaultName) for the node of this machine")
+        }
+    }
+
     /// Returns the addresses of the flags, the variables or the context, or else the user's and the system's sockets.
     func choice(environment: [String: String]) throws -> Choice {
         let variables = environment.filter { !$0.value.isEmpty }

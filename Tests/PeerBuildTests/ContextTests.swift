@@ -56,6 +56,26 @@ import Testing
         #expect(try choice("--context b", isLocal: true) == "tcp://b:1 /b-ca /b")
     }
 
+    @Test(arguments: [
+        ("", "", true), ("", "PEERBUILD_HOST=", true), ("", "PEERBUILD_CONTEXT=default", true),
+        ("", "PEERBUILD_HOST=tcp://c:1", false), ("", "BUILDKIT_HOST=unix:///b.sock", false),
+        ("", "PEERBUILD_CONTEXT=b", false), ("-H tcp://c:1", "PEERBUILD_HOST=tcp://d:1", true),
+        ("--context default", "PEERBUILD_HOST=tcp://c:1", true), ("-H tcp://c:1,tcp://d:1", "", false),
+        ("--context b", "", false), ("--context b -H tcp://b:1", "", true),
+    ])
+    func `a command that stops a node refuses to guess which`(flags: String, variable: String, isClear: Bool) throws {
+        let parsed: ConnectionFlags = try ConnectionFlags.parse(flags.split(separator: " ").map(String.init))
+        var environment: [String: String] = ["PEERBUILD_CONTEXT_DIR": directory]
+        if let (name, value) = variable.wholeMatch(of: /(\w+)=(.*)/).map({ ($0.1, $0.2) }) {
+            environment[String(name)] = String(value)
+        }
+        if isClear {
+            try parsed.requireOneNode(environment: environment)
+        } else {
+            #expect(throws: CommandError.self) { try parsed.requireOneNode(environment: environment) }
+        }
+    }
+
     @Test func `a CI job's context is invisible to other jobs of the same user`() async throws {
         let job = ContextStore(environment: ["PEERBUILD_CONTEXT_DIR": directory, "CI_JOB_ID": "1"])
         try await job.save(ClientContext(host: "a", addresses: ["tcp://job:1"]))

@@ -1,6 +1,7 @@
 internal import ArgumentParser
 internal import Client
 internal import Daemon
+internal import Foundation
 internal import GRPCCore
 internal import Protos
 internal import SwiftProtobuf
@@ -67,13 +68,14 @@ struct LeaveCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "leave", abstract: "Drain the connected node, remove it from the cluster and stop it",
         discussion:
-            "Without --addr or --context, that is the node of this machine, whatever the current context or the variables."
+            "Without --addr or --context, that is the node of this machine, and no variable may name another one."
     )
 
     @OptionGroup var options: ConnectionFlags
     @OptionGroup var drain: DrainFlags
 
     func run() async throws {
+        try options.requireOneNode(environment: ProcessInfo.processInfo.environment)
         try await options.local.withNode { [drain] connection in
             Terminal.printError(try await drain.run("", over: connection).text)
             _ = try await connection.call("leave") { try await $0.cluster.leave(.init(), options: $1) }
