@@ -1,4 +1,5 @@
 import ClusterModel
+import Files
 import Foundation
 import OCI
 import Testing
@@ -35,6 +36,30 @@ import Testing
         #expect(file.read(id) == record)
         let count = try Data(contentsOf: URL(filePath: file.path)).count
         for index in 0..<count { #expect(try read(changing: index)?.hasDirectory != true, "byte \(index)") }
+    }
+
+    /// `torn` is what a crash during an earlier migration has left of the new state. Only root can set the attribute.
+    @Test(.enabled(if: geteuid() == 0), arguments: [nil, [], [3, 9]] as [[UInt8]?])
+    func `the state of an earlier release is on disk in its new form when it has been read`(torn: [UInt8]?) throws {
+        var former: ByteWriter = ByteWriter()
+        former.append(UInt8(2))
+        former.appendBlock([UInt8]())
+        former.append(shortened: "/c")
+        MountGeneration().encode(to: &former)
+        former.append(UInt64(5))
+        former.append(contentsOf: [0, 0])
+        former.appendBlock([UInt8]())
+        let directory: String = "\(root)/\(id)"
+        try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
+        try ExtendedAttributes.set("trusted.peerbuild.mount", to: former.bytes, at: directory, shown: directory)
+        if let torn { try Data(torn).write(to: URL(filePath: file.path)) }
+
+        let migrated: BranchRecord = try #require(file.read(id))
+        #expect(migrated.hasDirectory)
+        #expect(file.read(id) == migrated)
+        // The old state must not return in place of a record that is lost later.
+        file.remove()
+        #expect(file.read(id) == nil)
     }
 
     /// The boot ID starts at the third byte.

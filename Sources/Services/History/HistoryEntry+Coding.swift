@@ -9,6 +9,8 @@ extension HistoryEntry {
     private static let version: UInt8 = 1
     /// The version of an entry outside the root scope, which ends with the scope.
     private static let scopedVersion: UInt8 = 2
+    /// The highest version that this program reads.
+    package static var newestVersion: UInt8 { scopedVersion }
     /// More than any valid scope has.
     private static let scopeBytesMax = 1_024
     private static let (deletedFlag, pinnedFlag, completedFlag) = (UInt8(1), UInt8(2), UInt8(4))

@@ -18,7 +18,8 @@ package enum MapFile {
         let entry: [UInt8]
     }
 
-    private static let magic = Array("PBRM".utf8) + [1]
+    /// The start of a file, which ends with the version.
+    package static let magic = Array("PBRM".utf8) + [1]
 
     /// Returns the file that holds exactly the entries of a replica.
     package static func snapshot(of replica: any ReplicaContents) -> [UInt8] {

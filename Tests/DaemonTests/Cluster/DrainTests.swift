@@ -205,5 +205,18 @@ struct DrainTests {
             #expect(said.contains(expectedMessage) && FileManager.default.fileExists(atPath: layer), "\(file): \(said)")
             try good.write(to: path)
         }
+        for (file, bytes) in [
+            ("history/builds/a", "\u{3}a"), ("cache-mounts/state-a-1", "\u{4}a"), ("maps/a", "PBRM\u{2}a"),
+            ("snapshots/format", "99\n"),
+        ] {
+            let path: URL = URL(fileURLWithPath: root + "/" + file)
+            try FileManager.default.createDirectory(
+                at: path.deletingLastPathComponent(), withIntermediateDirectories: true)
+            try Data(bytes.utf8).write(to: path)
+            #expect(refusal().contains(path.path), "\(file)")
+            #expect(throws: NodeError.self) { try StoreVerification(root: root, quarantining: false) }
+            #expect(FileManager.default.fileExists(atPath: layer))
+            try FileManager.default.removeItem(at: path)
+        }
     }
 }

@@ -33,7 +33,7 @@ struct NodeRoot: Sendable {
         try RootOwnership(root: root).adopt()
         try RootPrivacy(root: root, isInContainer: settings.process.isInContainer).enforce()
         if let summary = ContainerExecutor.rootlessSummary { logger.notice("\(summary)") }
-        if let problem = SnapshotStore.formatProblem(at: root + "/snapshots") { throw NodeError.root(root, problem) }
+        try StoredFormats(root: root).check()
         identity = try NodeIdentity.loadOrCreate(file: root + "/identity")
         selfID = PeerID(rawValue: identity.id)
         bootID = try BootID.next(file: root + "/boot", unixSeconds: settings.process.startSeconds)

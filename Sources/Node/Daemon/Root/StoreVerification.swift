@@ -23,6 +23,7 @@ package final class StoreVerification: Sendable {
             throw StoreVerificationError(description: "\(root) has no store; pass the --root directory of a node")
         }
         try RootOwnership(root: root).check()
+        try StoredFormats(root: root).check()
         do {
             lock = try RootLock(root: root)
         } catch NodeError.rootInUse {

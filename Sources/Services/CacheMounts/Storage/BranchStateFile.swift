@@ -2,13 +2,14 @@ internal import ClusterModel
 internal import Files
 internal import Glibc
 internal import OCI
+internal import Tasks
 
 /// The file `state-KEY-NUMBER` with a branch's record, whose extended attributes hold its usage for `du`.
 ///
 /// It is rewritten in place, which keeps those attributes. A checksum shows whether a power loss has torn it.
 struct BranchStateFile: Sendable {
-    private static let prefix = "state-"
-    private static let format: UInt8 = 3
+    static let prefix = "state-"
+    static let format: UInt8 = 3
     private static let bytesMax = 1 << 20
     /// The attribute in which version 0.2.0 kept the state.
     private static let formerAttribute = UserNamespace.attributePrefix + "mount"
@@ -26,9 +27,31 @@ struct BranchStateFile: Sendable {
     }
 
     /// Returns the record, without a directory that a power loss may have damaged; nil if there is no intact one.
+    ///
+    /// The state of version 0.2.0 is removed only when its successor is on disk, so a crash repeats the migration.
     func read(_ id: BranchID) -> BranchRecord? {
+        // The steps of a rootless node can write the attributes of their directory.
+        let former = UserNamespace.current == nil ? PersistentDirectory(path: "\(root)/\(name)") : metadata
+        let holder: String = former.attributesPath
+        guard let state = try? ExtendedAttributes.value(of: Self.formerAttribute, at: holder, shown: holder) else {
+            return readCurrent(id)
+        }
+        let record: BranchRecord? = try? readCurrent(id) ?? decodeFormer(state, of: id, scopePath: former.scopePath)
+        if let record {
+            _ = write(record)
+            metadata.recordUse("cached mount \(record.mount.id)", at: UnixTime.seconds)
+            flush()
+            if let directory = try? FileDescriptor.open(root, O_RDONLY | O_DIRECTORY) {
+                withExtendedLifetime(directory) { _ = fsync(directory.number) }
+            }
+        }
+        // If it stayed, it would stand in for a lost record, although steps have added secrets to the directory since.
+        do { try ExtendedAttributes.remove(Self.formerAttribute, at: holder, shown: holder) } catch { return nil }
+        return record
+    }
+
+    private func readCurrent(_ id: BranchID) -> BranchRecord? {
         let bytes = (try? FileDescriptor.open(path, O_RDONLY).readAll(bytesMax: Self.bytesMax, name: path)) ?? []
-        guard !bytes.isEmpty else { return try? readFormer(id) }
         var reader = ByteReader(bytes)
         guard (try? reader.read(UInt8.self)) == Self.format,
             let boot = try? reader.readBlock("boot", limit: bytes.count),
@@ -64,16 +87,12 @@ struct BranchStateFile: Sendable {
 
     func remove() { unlink(path) }
 
-    /// Reads the state of version 0.2.0 once; its directory becomes a branch whose writers are unknown.
-    private func readFormer(_ id: BranchID) throws -> BranchRecord? {
-        // The steps of a rootless node can write the attributes of their directory.
-        let former = UserNamespace.current == nil ? PersistentDirectory(path: "\(root)/\(name)") : metadata
-        let holder = former.attributesPath
-        var reader = ByteReader(try ExtendedAttributes.value(of: Self.formerAttribute, at: holder, shown: holder) ?? [])
-        try ExtendedAttributes.remove(Self.formerAttribute, at: holder, shown: holder)
+    /// Decodes the state of version 0.2.0; its directory becomes a branch whose writers are unknown.
+    private func decodeFormer(_ state: [UInt8], of id: BranchID, scopePath: String) throws -> BranchRecord? {
+        var reader = ByteReader(state)
         guard stat.of("\(root)/retired-\(name)") == nil, try reader.read(UInt8.self) == 2 else { return nil }
         _ = try reader.readBlock("boot", limit: reader.remaining)
-        let mount = MountName(key: id.key, id: try reader.readShortened(), scope: CacheScope(former.scopePath) ?? .root)
+        let mount = MountName(key: id.key, id: try reader.readShortened(), scope: CacheScope(scopePath) ?? .root)
         let (generation, time) = (try MountGeneration(from: &reader), try reader.read(UInt64.self))
         // The second flag marks a directory in the middle of a merge or a step.
         guard try reader.read(count: 2)[1] == 0 else { return nil }
@@ -83,4 +102,11 @@ struct BranchStateFile: Sendable {
             generation: generation.stamp)
         return BranchRecord(mount: mount, directory: history)
     }
+}
+
+extension MountDirectories {
+    /// The start of the name of a state file.
+    package static var stateFilePrefix: String { BranchStateFile.prefix }
+    /// The first byte of a state file.
+    package static var stateFormat: UInt8 { BranchStateFile.format }
 }

@@ -14,6 +14,9 @@ extension PeerService {
 
 /// A node's replicated maps: the shell of `MapReplication` and `MapComparison`, and their peer service.
 package final class ReplicatedMaps: NodeComponent {
+    /// The start of a map's file, which ends with the version of its format.
+    package static var fileHeader: [UInt8] { MapFile.magic }
+
     private struct State {
         var core: MapReplication
         /// The number of the last read or write.
