@@ -89,7 +89,7 @@ struct AddressTests {
             try APIServer(
                 addresses: [try APIAddress("tcp://127.0.0.1:0")],
                 tls: APITLS(authority: "/nowhere/ca.pem", certificate: "c", key: "k"), backend: RecordingBackend(),
-                cache: RecordingBackend(), history: MemoryHistory(),
+                history: MemoryHistory(),
                 cluster: LoneNode(), logger: Logger(label: "test"))
         }
         #expect(error?.description == "--tlscacert '/nowhere/ca.pem': no such file or directory")
@@ -97,7 +97,7 @@ struct AddressTests {
 
     private func server(_ addresses: [APIAddress]) throws -> APIServer {
         try APIServer(
-            addresses: addresses, tls: nil, backend: RecordingBackend(), cache: RecordingBackend(),
+            addresses: addresses, tls: nil, backend: RecordingBackend(),
             history: MemoryHistory(), cluster: LoneNode(), logger: Logger(label: "test"))
     }
 }

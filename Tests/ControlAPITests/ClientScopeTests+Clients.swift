@@ -72,19 +72,17 @@ extension ClientScopeTests {
         let authority = try CertificateAuthority()
         let root = try write(authority.export(), as: "ca").certificate
         let node = try write(authority.issueServer(hosts: ["localhost"], seconds: 3_600), as: "node")
-        var usage = CacheUsage(id: "of-main", kind: "regular", size: 1, created: 0)
-        usage.scope = try #require(CacheScope("shop/main"))
         // The step's name makes each build's log a different blob.
         let backend = RecordingBackend(
             .init(finish: { build, _ in
                 build.emit(.vertex(VertexProgress(digest: .of([1]), inputs: [], name: build.request.reference)))
                 return [:]
-            }), usage: [usage])
+            }))
         let (history, audit, images) = (MemoryHistory(), AuditLog(), MemoryImages())
         let server = try APIServer(
             addresses: [try APIAddress("tcp://127.0.0.1:0")],
             tls: APITLS(authority: root, certificate: node.certificate, key: node.key), backend: backend,
-            cache: backend, history: history, cluster: LoneNode(), images: images,
+            history: history, cluster: LoneNode(), images: images,
             logger: Logger(label: "test") { _ in audit })
         guard case .tcp(_, let port) = server.addresses[0] else { throw BuildError("the address is not TCP") }
         func connect(

@@ -185,9 +185,9 @@ struct ClientScopeTests {
 
     @Test func `du lists only the cache of the client's scope`() async throws {
         try await Self.run { clients in
-            for (client, count) in [(clients.main, 1), (clients.pullRequest, 0), (clients.other, 0)] {
-                let records = try await client.control.diskUsage(.init()).record
-                #expect(records.count == count)
+            for (client, path) in [(clients.main, "shop/main"), (clients.other, "bank")] {
+                let request: UsageRequest = .list(filters: [], scope: try #require(CacheScope(path)))
+                #expect(try await client.control.diskUsage(.init()).record.map(\.id) == ["\(request)"])
             }
         }
     }

@@ -35,7 +35,7 @@ struct Harness: Sendable {
         var logger = Logger(label: "test")
         logger.logLevel = .critical
         let server = try APIServer(
-            addresses: [try APIAddress("unix://" + path)], tls: nil, backend: backend, cache: backend,
+            addresses: [try APIAddress("unix://" + path)], tls: nil, backend: backend,
             history: history, cluster: LoneNode(), logger: logger)
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask { try await server.run() }

@@ -10,7 +10,7 @@ import Synchronization
 import Tasks
 
 /// A scriptable backend that records every call and builds nothing.
-final class RecordingBackend: BuildBackend, LocalCache {
+final class RecordingBackend: BuildBackend {
     let shares = NodeShares()
     struct Behaviour: Sendable {
         var begin: @Sendable () async -> Void = {}
@@ -29,34 +29,20 @@ final class RecordingBackend: BuildBackend, LocalCache {
         id: "node-1", labels: ["org.mobyproject.buildkit.worker.executor": "oci"],
         platforms: [Platform(os: "linux", architecture: "amd64")], version: "0.1.0")
     let behaviour: Behaviour
-    private let state = Mutex((builds: [RecordingBuild](), usage: [CacheUsage]()))
+    private let state = Mutex<[RecordingBuild]>([])
 
     func revoke(_ selection: ResultSelection) -> (generation: Int64, failure: String?) { (1, nil) }
 
-    init(_ behaviour: Behaviour = Behaviour(), usage: [CacheUsage] = []) {
-        self.behaviour = behaviour
-        state.withLock { $0.usage = usage }
-    }
+    init(_ behaviour: Behaviour = Behaviour()) { self.behaviour = behaviour }
 
-    var builds: [RecordingBuild] { state.withLock { $0.builds } }
+    var builds: [RecordingBuild] { state.withLock { $0 } }
 
     func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
         let build = RecordingBuild(request, behaviour)
         try build.admit(request.options)
-        state.withLock { $0.builds.append(build) }
+        state.withLock { $0.append(build) }
         await behaviour.begin()
         return build
-    }
-
-    func diskUsage() async throws -> DiskUsageReport {
-        state.withLock { DiskUsageReport(records: $0.usage, freeBytes: 1 << 30) }
-    }
-
-    func removeUsage(
-        _ records: [CacheUsage], removed: @escaping @Sendable (CacheUsage) async throws -> Void
-    ) async throws {
-        state.withLock { $0.usage.removeAll(where: records.contains) }
-        for record in records { try await removed(record) }
     }
 }
 
@@ -287,7 +273,8 @@ struct LoneNode: ClusterView {
         guard nodes.isEmpty || nodes == ["n1"] else { throw BuildError("no member is called \(nodes)") }
         try await onEvent("n1", .record(CacheUsage(id: "\(request)", kind: "regular", size: 10, created: 0)))
         try await onEvent("n1", .done(DiskBytes(free: 1, total: 2)))
-        try await onEvent("n2", .failed("it said nothing"))
+        // This filter makes a node fail.
+        if "\(request)".contains("type==regular") { try await onEvent("n2", .failed("it said nothing")) }
         try await onEvent("n3", .absent("it is dead"))
     }
 }

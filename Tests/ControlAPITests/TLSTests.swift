@@ -33,7 +33,7 @@ struct TLSTests {
             addresses: [try APIAddress("tcp://127.0.0.1:0")],
             tls: APITLS(
                 authority: directory + "/ca.pem", certificate: directory + "/node.pem", key: directory + "/node.key"),
-            backend: RecordingBackend(), cache: RecordingBackend(), history: MemoryHistory(), cluster: LoneNode(),
+            backend: RecordingBackend(), history: MemoryHistory(), cluster: LoneNode(),
             logger: Logger(label: "test"))
         guard case .tcp(_, let port) = server.addresses[0] else { return }
         try await withThrowingTaskGroup(of: Void.self) { group in

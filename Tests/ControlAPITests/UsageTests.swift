@@ -9,12 +9,6 @@ import Testing
 @testable import ControlAPI
 
 struct UsageTests {
-    private static func usage(_ id: String, inUse: Bool = false) -> CacheUsage {
-        var usage = CacheUsage(id: id, kind: "regular", size: 10, created: 0)
-        usage.isInUse = inUse
-        return usage
-    }
-
     @Test func `a malformed filter is an invalid argument`() {
         let error = #expect(throws: RPCError.self) {
             try RPCError.validatingFilter { try UsageFilter(["type==regular,until==24h"]) }
@@ -23,19 +17,25 @@ struct UsageTests {
         #expect(throws: RPCError.self) { try RPCError.validatingFilter { try ContainerdFilter(["id=a"]) } }
     }
 
-    @Test func `du and prune return the backend's records`() async throws {
-        let backend = RecordingBackend(usage: [Self.usage("a"), Self.usage("b", inUse: true)])
-        try await Harness.run(backend) { harness in
+    @Test func `du and prune of BuildKit's API ask the cluster, and fail if a live node does`() async throws {
+        try await Harness.run { harness in
             let used = try await harness.control.diskUsage(.with { $0.filter = [""] })
-            #expect(used.record.map(\.id) == ["a", "b"])
-            #expect(used.record.map(\.hasCreatedAt) == [true, true])
-            let pruned = try await harness.control.prune(.init()) { response in
-                var ids: [String] = []
-                for try await record in response.messages { ids.append(record.id) }
-                return ids
+            #expect(used.record.map(\.size) == [10])
+            func prune(_ filter: [String]) async throws -> [String] {
+                let request: Moby_Buildkit_V1_PruneRequest = .with {
+                    $0.filter = filter
+                    $0.maxUsedSpace = 77
+                }
+                return try await harness.control.prune(request) { response in
+                    try await response.messages.reduce(into: []) { $0.append($1.id) }
+                }
             }
-            #expect(pruned == ["a"])
-            #expect(try await harness.control.diskUsage(.init()).record.map(\.id) == ["b"])
+            #expect(try await prune([]).map { $0.contains("bytesMax: 77") } == [true])
+            let error: RPCError? = await #expect(throws: RPCError.self) { try await prune(["type==regular"]) }
+            #expect(try #require(error).message.contains("node n2: it said nothing"))
+            await #expect(throws: RPCError.self) {
+                try await harness.control.diskUsage(.with { $0.filter = ["type==regular"] })
+            }
         }
     }
 

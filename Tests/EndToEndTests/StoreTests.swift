@@ -156,6 +156,27 @@ extension EndToEnd {
         }
 
         /// Prunes everything that the node does not need.
+        @Test(.enabled(if: ProxySandbox.buildx != nil))
+        func `du and prune of buildx cover a node that it is not connected to`() async throws {
+            try await withWorkspace { workspace in
+                let cluster: TestCluster = try await TestCluster.start(["a", "b"], in: workspace)
+                let context: String = try workspace.context("FROM base\nRUN echo stale >/download\n")
+                try await cluster["b"].mustBuild(context, base: cluster.base)
+                let program: String = try #require(ProxySandbox.buildx)
+                func buildx(_ arguments: String...) async throws -> String {
+                    try await workspace.check(["env", "BUILDX_CONFIG=\(workspace.path)/buildx", program] + arguments)
+                }
+                _ = try await buildx("create", "--name", "a", "--driver", "remote", try cluster["a"].address)
+                #expect(try await buildx("du", "--builder", "a", "--verbose").contains("echo stale"))
+                try await eventually("the prune has removed the result") {
+                    _ = try await buildx("prune", "--builder", "a", "-af")
+                    return try await !cluster["b"].command(["du", "--format", "json"]).output.contains("echo stale")
+                }
+                try await cluster["a"].mustBuild(context, base: cluster.base)
+                #expect(try await cluster.executions() == 2)
+            }
+        }
+
         private static func prune(_ node: TestNode) async throws {
             let result = try await node.command(["prune", "--all", "--node", node.name])
             guard result.status == 0 else { throw HarnessFailure("prune: \(result.errors)") }

@@ -85,7 +85,7 @@ final class FuzzedNode: Sendable {
         let node = try await Node(settings, logger: FuzzTargets.logger)
         backend = Backend(node)
         let server = try APIServer(
-            addresses: [APIAddress("unix://\(root)/socket")], tls: nil, backend: backend, cache: node.cache,
+            addresses: [APIAddress("unix://\(root)/socket")], tls: nil, backend: backend,
             history: node.history, cluster: node, images: node.images, logger: FuzzTargets.logger)
         let socket = try await Socket.connect(path: root + "/socket", within: .seconds(600), on: SocketPoller())
         client = GRPCClient(transport: HTTP2ClientTransport(socket, tls: nil, authority: "localhost"))

@@ -121,7 +121,7 @@ final class RunningNode: Sendable {
             let server = try APIServer(
                 addresses: configuration.api.addresses, inherited: inherited, tls: configuration.api.tls,
                 screening: screening,
-                roles: configuration.roles, backend: node.builds, cache: node.cache,
+                roles: configuration.roles, backend: node.builds,
                 history: node.history, cluster: node, builds: builds, running: node.history,
                 live: node.dashboard.cluster,
                 images: node.images, gate: node.admissionGate,

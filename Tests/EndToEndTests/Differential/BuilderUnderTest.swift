@@ -133,10 +133,20 @@ struct BuilderUnderTest: Sendable {
         }
         try await withThrowingTaskGroup(of: Void.self) { [request] group in
             for address in targets {
+                // BuildKit's call would prune all nodes of a cluster.
+                let name: String = zip(addresses, nodes).first { $0.0 == address }?.1.name ?? ""
                 group.addTask {
                     try await NodeConnection.with(anyOf: [address]) { connection in
                         var options = NodeConnection.options
                         options.timeout = Self.buildTimeout
+                        guard name.isEmpty else {
+                            var ofNode: Peerbuild_V1_ClusterPruneRequest = Peerbuild_V1_ClusterPruneRequest()
+                            ofNode.nodes = [name]
+                            ofNode.prune = request
+                            return try await connection.cluster.prune(ofNode, options: options) { response in
+                                for try await _ in response.messages {}
+                            }
+                        }
                         try await connection.control.prune(request, options: options) { response in
                             for try await _ in response.messages {}
                         }

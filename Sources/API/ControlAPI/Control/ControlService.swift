@@ -8,14 +8,14 @@ internal import Interfaces
 internal import Logging
 internal import Protos
 internal import SwiftProtobuf
+internal import Synchronization
 internal import Tasks
 
 /// `moby.buildkit.v1.Control`: builds with their sessions and status, workers, disk usage and history.
 struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
     let backend: any BuildBackend
-    let cache: any LocalCache
     let history: any BuildHistory
-    /// Knows the revoked identities.
+    /// Knows the revoked identities, and reaches the nodes' caches.
     let cluster: any ClusterView
     let builds: BuildRegistry
     let sessions: SessionRegistry
@@ -44,15 +44,16 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
     func diskUsage(
         request: ServerRequest<Moby_Buildkit_V1_DiskUsageRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_DiskUsageResponse> {
-        let filters = try RPCError.validatingFilter { try UsageFilter(request.message.filter) }
-        let scope = try context.client.scope
-        let report = try await ErrorStatus.translated { try await cache.diskUsage() }
-        let oldest = UnixTime.now() - max(0, request.message.ageLimit)
-        let records = report.records.filter { record in
-            guard request.message.ageLimit == 0 || (record.lastUsed ?? record.created) <= oldest else { return false }
-            return scope.contains(record.scope) && filters.matches(record)
+        try RPCError.validatingFilter { try UsageFilter(request.message.filter) }
+        let listing: UsageRequest = .list(filters: request.message.filter, scope: try context.client.scope)
+        let ageLimit: Int64 = request.message.ageLimit
+        let oldest = UnixTime.now() - max(0, ageLimit)
+        let records: Mutex<[Moby_Buildkit_V1_UsageRecord]> = Mutex([])
+        try await sendToAllNodes(listing) { record in
+            guard ageLimit == 0 || (record.lastUsed ?? record.created) <= oldest else { return }
+            records.withLock { $0.append(UsageMessage.record(record)) }
         }
-        return ServerResponse(message: .with { $0.record = records.map(UsageMessage.record) })
+        return ServerResponse(message: .with { $0.record = records.withLock { $0 } })
     }
 
     func prune(
@@ -63,15 +64,34 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
         // Validated before the stream starts, so that the client gets `InvalidArgument`.
         try RPCError.validatingFilter { try UsageFilter(policy.filters) }
         return StreamingServerResponse { [policy] writer in
-            let report = try await ErrorStatus.translated { try await cache.diskUsage() }
-            var plan = GCPlan(report, now: UnixTime.now())
-            try plan.apply(policy)
-            guard !plan.removals.isEmpty else { return [:] }
-            try await ErrorStatus.translated { [removals = plan.removals] in
-                try await cache.removeUsage(removals) { try await writer.write(UsageMessage.record($0)) }
-            }
+            try await sendToAllNodes(.prune(policy)) { try await writer.write(UsageMessage.record($0)) }
             return [:]
         }
+    }
+
+    /// Lists or prunes the caches of all live nodes, without the bucket, which is like a remote cache to these clients.
+    ///
+    /// - Throws: `RPCError` after the others have finished, if a node has failed.
+    private func sendToAllNodes(
+        _ request: UsageRequest, onRecord: @escaping @Sendable (CacheUsage) async throws -> Void
+    ) async throws {
+        let failures: Mutex<[String]> = Mutex([])
+        try await ErrorStatus.translated {
+            try await cluster.usage(request, at: []) { node, event in
+                guard node != Holder.bucketName else { return }
+                switch event {
+                case .record(let record): try await onRecord(record)
+                case .failed(let reason): failures.withLock { $0.append("node \(node): \(reason)") }
+                case .done, .absent: break
+                }
+            }
+        }
+        let reasons: [String] = failures.withLock { $0.sorted() }
+        guard !reasons.isEmpty else { return }
+        throw RPCError(
+            code: .aborted,
+            message: "the command has not covered the whole cache (\(reasons.joined(separator: "; "))); check "
+                + "`peerbuild status`, and run it again")
     }
 }
 

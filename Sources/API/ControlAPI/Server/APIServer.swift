@@ -57,7 +57,7 @@ package final class APIServer: Sendable {
     package init(
         addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
         tls: APITLS?, screening: (@Sendable (_ socket: Int32) -> String?)? = nil, roles: RoleMapping = RoleMapping(),
-        backend: any BuildBackend, cache: any LocalCache,
+        backend: any BuildBackend,
         history: any BuildHistory, cluster: any ClusterView, builds: BuildRegistry = BuildRegistry(),
         running: (any ClusterBuilds)? = nil,
         live: (any DashboardStream)? = nil, images: (any SavedImageBackend)? = nil,
@@ -95,7 +95,7 @@ package final class APIServer: Sendable {
         let shutdown = ServerShutdown()
         var services: [any RegistrableRPCService] = [
             ControlService(
-                backend: backend, cache: cache, history: history, cluster: cluster, builds: builds, sessions: sessions,
+                backend: backend, history: history, cluster: cluster, builds: builds, sessions: sessions,
                 shutdown: shutdown,
                 telemetry: BuildTelemetry(
                     telemetry: telemetry, cluster: cluster, authorizer: authorizer, logger: logger),
