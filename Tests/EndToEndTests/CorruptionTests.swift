@@ -131,6 +131,23 @@ extension EndToEnd {
             }
         }
 
+        @Test func `the eviction of a corrupt layer revokes the results that have read it`() async throws {
+            try await CorruptibleCluster.with(["a"]) { test in
+                let a: TestNode = try test.cluster["a"]
+                _ = try await test.make("f", at: a)
+                try test.damage(test.stored("f", at: a))
+                // Under another name, the copy is a layer of its own, which the prune leaves.
+                let later: String = try test.workspace.context(
+                    reader(of: "f").replacing("/read /\n", with: "/read /copy\n"))
+                try #require(try await test.export("copy", of: later, at: a) != content)
+                try await eventually("the prune finds the damage", state: { a.log }) {
+                    _ = try await a.command(["prune", "--all", "--filter", "description~=RUN"])
+                    return test.quarantined(at: a) > 0
+                }
+                #expect(try await test.export("copy", of: later, at: a) == content)
+            }
+        }
+
         @Test func `a corrupt blob or blob index entry is recreated`() async throws {
             try await CorruptibleCluster.with(["a"]) { test in
                 let a = try test.cluster["a"]

@@ -207,7 +207,8 @@ package final class Node: Sendable {
             .init(
                 copiesMin: settings.disk.copiesMin, evictionDelay: settings.process.evictionDelay,
                 gossipPeriod: peers.gossipPeriod),
-            policies: scopes, stores: stores, records: records, users: stored.resultUsers, blobIndex: stored.blobIndex,
+            policies: scopes, stores: stores, records: records, users: stored.resultUsers,
+            integrity: stored.integrity, blobIndex: stored.blobIndex,
             digests: digests, dialer: cluster, probeLayers: { steps.probe.probeLayers },
             hasPeerCalls: { drain.peerCalls > 0 }
         )

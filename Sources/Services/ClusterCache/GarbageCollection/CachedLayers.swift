@@ -44,6 +44,7 @@ package struct CachedLayers: Sendable {
     private let policies: ScopePolicies
     private let records: RecordIndex
     private let users: ResultUsers
+    private let integrity: StoreIntegrity
     private let blobIndex: LayerBlobIndex
     private let digests: CacheMapShell
     private let dialer: any PeerDialer
@@ -53,7 +54,7 @@ package struct CachedLayers: Sendable {
     /// `probeLayers` returns temporary layers that are no cache, and `hasPeerCalls` whether work of a peer's build is here.
     package init(
         _ settings: Settings, policies: ScopePolicies, stores: NodeStores, records: RecordIndex, users: ResultUsers,
-        blobIndex: LayerBlobIndex, digests: CacheMapShell, dialer: any PeerDialer,
+        integrity: StoreIntegrity, blobIndex: LayerBlobIndex, digests: CacheMapShell, dialer: any PeerDialer,
         probeLayers: @escaping @Sendable () -> [Digest], hasPeerCalls: @escaping @Sendable () -> Bool
     ) {
         self.settings = settings
@@ -61,6 +62,7 @@ package struct CachedLayers: Sendable {
         self.stores = stores
         self.records = records
         self.users = users
+        self.integrity = integrity
         self.blobIndex = blobIndex
         self.digests = digests
         self.dialer = dialer
@@ -268,6 +270,7 @@ extension CachedLayers {
         if stores.blobs.hasLeases || hasPeerCalls() {
             try await Task.sleep(for: settings.evictionDelay)
         }
+        try await integrity.verifyBeforeEviction(await unneeded(condemned))
         let layers = await unneeded(condemned)
         let usages = Dictionary(wanted) { first, _ in first }
         // Never advertise a record whose layers are gone: withdraw the keys, wait a gossip period, then delete records

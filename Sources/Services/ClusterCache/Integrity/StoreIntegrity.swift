@@ -74,6 +74,19 @@ package final class StoreIntegrity: NodeComponent {
         return layers.allSatisfy(snapshots.contains) && !snapshots.hasQuarantined(anyOf: layers, since: count)
     }
 
+    /// Verifies those of the layers that steps have read since their last verification.
+    ///
+    /// Afterwards, nothing could show that a result was built on a damaged file. The readers of a layer that cannot be
+    /// checked are revoked.
+    func verifyBeforeEviction(_ layers: [Digest]) async throws {
+        for layer in Set((try? log.layersWithReaders()) ?? []).intersection(layers).sorted() {
+            do { try await verify([layer]) } catch {
+                try Task.checkCancellation()
+                await revoke(Set(scheduleRevocations(for: layer)))
+            }
+        }
+    }
+
     /// Verifies snapshots that the caller has pinned, and then runs `send`, which passes their files to a client.
     ///
     /// - Throws: `CorruptDataError` before `send` starts; `BuildError` if a layer was quarantined while `send` read it.
