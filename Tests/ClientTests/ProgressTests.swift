@@ -112,6 +112,20 @@ internal import Testing
                 + "2.0s\n")
     }
 
+    @Test func `terminal progress prints warnings in full below its last frame`() {
+        var printer: TerminalProgress = TerminalProgress { 20 }
+        let text: String = "a warning that is much wider than the screen"
+        var update: ProgressUpdate = Self.update([Self.vertex("a", "exporting", 1, 2)])
+        update.warnings = [
+            .with {
+                $0.vertex = "a"
+                $0.short = Data(text.utf8)
+            }
+        ]
+        _ = printer.text(for: update)
+        #expect(printer.end(at: 3 * Self.second).hasSuffix("\nWARN: \(text)\n"))
+    }
+
     @Test func `rawjson progress is one JSON object per line`() throws {
         let update = Self.update([Self.vertex("sha256:a", "RUN", 1.5, 2)], logs: [("sha256:a", 2, "x")])
         #expect(

@@ -53,10 +53,23 @@ extension EndToEnd {
             }
         }
 
+        @Test func `the history counts the warning of an export, once for all platforms`() async throws {
+            try await ProxySandbox.with(["a"]) { sandbox in
+                let node: TestNode = try sandbox.cluster["a"]
+                let output: String = "type=image,push=true,delta=true,name=\(sandbox.registry.host)/new:1"
+                try await node.mustBuild(
+                    try sandbox.workspace.context("FROM scratch\nCOPY Dockerfile /\n"), base: sandbox.cluster.base,
+                    ["--platform", "linux/amd64,linux/arm64", "-o", output])
+                try await eventually("the record has the warning") {
+                    try await node.command(["history", "ls", "--format", "json"]).output.contains(#""warnings":1"#)
+                }
+            }
+        }
+
         @Test func `any node appends without a download, and an unchanged build keeps its digest`() async throws {
             try await ProxySandbox.with { sandbox in
                 try await sandbox.connect()
-                #expect(try await push("1", sandbox).log.contains("warning: delta: found no previous image"))
+                #expect(try await push("1", sandbox).log.contains("WARN: delta: found no previous image"))
                 let (a, b) = (try sandbox.cluster["a"], try sandbox.cluster["b"])
                 try await a.drain([a])
                 try await sandbox.connect([b.address])

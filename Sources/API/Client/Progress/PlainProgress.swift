@@ -1,5 +1,4 @@
 internal import Foundation
-internal import LLB
 internal import Protos
 
 /// `--progress plain`: numbered vertices, one block at a time, for logs.
@@ -128,9 +127,7 @@ package struct PlainProgress: ProgressPrinter {
 
     private mutating func show(_ warning: ProgressUpdate.Warning, _ out: inout String) {
         guard let step = steps[warning.vertex] else { return }
-        let line = warning.hasInfo ? warning.ranges.first?.start.line : nil
-        let location = line.map { " (\(warning.info.filename):\($0))" } ?? ""
-        out += "#\(step.number) WARN: \(String(decoding: warning.short, as: UTF8.self))\(location)\n"
+        out += "#\(step.number) \(ProgressText.line(of: warning))\n"
     }
 
     private mutating func close(_ vertex: ProgressUpdate.Vertex, _ out: inout String) {

@@ -1,5 +1,6 @@
 internal import Foundation
 internal import GoFormats
+internal import LLB
 internal import Protos
 internal import SwiftProtobuf
 
@@ -49,6 +50,13 @@ enum ProgressText {
         // Keep the end of the node's name, where names usually differ.
         let node = " @" + ScreenText.oneLine(String(name[mark.upperBound...].suffix(max(0, columns / 3))))
         return ScreenText.cut(String(name[..<mark.lowerBound]), to: columns - ScreenText.width(of: node)) + node
+    }
+
+    /// Returns a warning with its place in the source.
+    static func line(of warning: ProgressUpdate.Warning) -> String {
+        let line = warning.hasInfo ? warning.ranges.first?.start.line : nil
+        let location = line.map { " (\(warning.info.filename):\($0))" } ?? ""
+        return "WARN: \(String(decoding: warning.short, as: UTF8.self))\(location)"
     }
 
     /// Decodes a line of output, and keeps only the text after its last carriage return.

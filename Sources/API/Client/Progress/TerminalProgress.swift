@@ -22,6 +22,8 @@ package struct TerminalProgress: ProgressPrinter {
     private var rows: [Row] = []
     private var indexes: [String: Int] = [:]
     private var known: Set<String> = []
+    /// The warnings, which are printed in full below the last frame.
+    private var warnings: [ProgressUpdate.Warning] = []
     private var began: Int64?
     /// The number of lines on the screen that the next redraw replaces.
     private var drawnLines = 0
@@ -53,6 +55,7 @@ package struct TerminalProgress: ProgressPrinter {
         for status in update.statuses { apply(status) }
         for log in update.logs { apply(log) }
         for index in update.warnings.compactMap({ indexes[$0.vertex] }) { rows[index].hasWarning = true }
+        warnings += update.warnings
         return ""
     }
 
@@ -82,7 +85,8 @@ package struct TerminalProgress: ProgressPrinter {
 
     package mutating func end(at now: Int64) -> String {
         let failures = rows.filter { !$0.vertex.error.isEmpty && !$0.vertex.error.hasSuffix("context canceled") }
-        return redraw(at: now, isLast: true)
+        let lines: String = warnings.map { ProgressText.line(of: $0) + "\n" }.joined()
+        return redraw(at: now, isLast: true) + lines
             + failures.map { ProgressText.failure(of: $0.vertex.name, tail: $0.lines.suffix(Self.tailLinesMax)) }
             .joined()
     }

@@ -91,7 +91,7 @@ final class DeltaExport: Sendable {
 
     func report(_ text: String) { context.progress(.done("delta: " + text)) }
 
-    func warn(_ text: String) { context.progress(.done("warning: delta: " + text)) }
+    func warn(_ text: String) { context.progress(.warning("delta: " + text)) }
 
     /// Returns the name of a layer's file list.
     ///

@@ -106,7 +106,7 @@ extension ImageWriter {
         let warnings: [String] = try await client.save(images) { [credentials] in
             try await credentials.confirmPresence()
         }
-        for warning in warnings { progress(.done("warning: " + warning)) }
+        for warning in warnings { progress(.warning(warning)) }
         progress(.done("saving image"))
     }
 }

@@ -122,8 +122,8 @@ package struct ImageWriter: Sendable {
         progress(.done("exporting layers"))
         if layers.count > Self.dockerLayersMax {
             progress(
-                .done(
-                    "warning: Docker's classic image store refuses more than \(Self.dockerLayersMax) layers, and this "
+                .warning(
+                    "Docker's classic image store refuses more than \(Self.dockerLayersMax) layers, and this "
                         + "image has \(layers.count); combine some steps"))
         }
         var patch = ConfigPatch(

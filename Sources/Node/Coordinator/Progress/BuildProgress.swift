@@ -2,6 +2,7 @@ internal import Admission
 internal import CacheMiss
 internal import ClusterModel
 internal import DashboardModel
+internal import Exporters
 internal import Foundation
 internal import GoFormats
 internal import Interfaces
@@ -20,6 +21,8 @@ package final class BuildProgress: Sendable {
         var reports: [Digest: BuildReport.Vertex] = [:]
         var exportMoved = TransferredBytes()
         var notes = TimelineNotes()
+        /// The warnings of exports, which repeat for each platform and each attempt.
+        var exportWarnings: Set<String> = []
         /// The dashboard URL, until it is shown.
         var link: String?
     }
@@ -141,6 +144,11 @@ package final class BuildProgress: Sendable {
     }
 
     func status(of digest: Digest, _ status: ProgressStatus) {
+        if let text = status.warning {
+            guard state.withLock({ $0.exportWarnings.insert(text).inserted }) else { return }
+            log.append(.warning(BuildWarning(vertex: digest, short: text)))
+            return
+        }
         let now = UnixTime.now()
         log.append(.status(VertexStatus(status, vertex: digest, started: now, at: now)))
     }
