@@ -438,8 +438,9 @@ let package = Package(
         tests(
             "DaemonTests",
             [
-                "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel",
-                "ContentStore", "Contexts", "Coordinator", "Daemon", "Dashboard", "Execution", "Exporters", "Files",
+                "Admission", "Authorization", "CacheMap", "CacheMounts", "CacheRecords", "Cluster", "ClusterCache",
+                "ClusterModel", "ContentStore", "Contexts", "Coordinator", "Daemon", "Dashboard", "Execution",
+                "Exporters", "Files",
                 "GarbageCollection", "GitSource", "Gossip", "History", "HTTP", "HTTPServing", "ImageCatalog",
                 "ImageSource", "Interfaces", "LLB", "Login", "NodeFixtures", "OCI", "Provenance", "Registry",
                 "RegistryFixtures", "RemoteCache", "SavedImages", "Scheduler", "Snapshots", "Sodium", "Solver",

@@ -1,5 +1,6 @@
 import Authorization
 import CacheMap
+import CacheMounts
 import Cluster
 import ClusterModel
 import ContentStore
@@ -99,6 +100,7 @@ import Testing
         let (key, main) = (try ClusterKey.generate(), try #require(ScopePattern("main")))
         let change = { (settings: inout NodeConfiguration) in
             settings.scopes.tables[main, default: ScopePolicy()].sharesSavedImages = true
+            settings.mounts.sharesRootScope = true
             if settings.name == "n1" { settings.worker.slots = 0 }
         }
         let sources = try await MarkedSources()
