@@ -1,6 +1,7 @@
 internal import Foundation
 internal import Glibc
 internal import RegistryFixtures
+internal import Synchronization
 internal import Testing
 
 /// Invalid input and broken environments.
@@ -94,12 +95,18 @@ extension EndToEnd {
                 let base = try await BaseImage.make(in: workspace)
                 let disk = try workspace.addMemoryFileSystem("disk", bytes: 200 << 20)
                 let node = try TestNode(
-                    "a", in: workspace, keyFile: nil, root: disk + "/root", more: ["--step-disk-limit", "0"])
+                    "a", in: workspace, keyFile: nil, root: disk + "/root",
+                    more: ["--step-disk-limit", "0", "--network-mode", "host"])
                 try await node.start()
                 // The first attempt fills the disk, whenever garbage collection runs.
+                let attempts = Atomic(0)
+                let server = try await LoopbackHTTPServer.start { _ in
+                    .init(attempts.add(1, ordering: .relaxed).newValue == 1 ? 200 : 404)
+                }
+                defer { Task { try? await server.stop() } }
                 let dockerfile = """
                     FROM base
-                    RUN --mount=type=cache,target=/state mkdir /state/ran && cat /dev/zero > /ballast; \\
+                    RUN wget -qO- http://\(server.host) && cat /dev/zero > /ballast; \\
                         head -c 1000000 /dev/zero > /file; true
                     RUN test $(wc -c < /file) = 1000000 && test ! -e /ballast
                     """
