@@ -106,6 +106,15 @@ package final class DockerRegistry: Sendable {
         return reads
     }
 
+    /// Lets all requests wait, or continues with them.
+    package func setFrozen(_ isFrozen: Bool) { kill(process.processIdentifier, isFrozen ? SIGSTOP : SIGCONT) }
+
+    /// Returns the digest that a tag has in the registry's storage.
+    package func digest(of repository: String, tag: String = "latest") -> String? {
+        let link: String = "/data/docker/registry/v2/repositories/\(repository)/_manifests/tags/\(tag)/current/link"
+        return try? String(contentsOfFile: directory + link, encoding: .utf8)
+    }
+
     /// Stops the registry and keeps its storage and log.
     package func halt() {
         guard process.isRunning else { return }
