@@ -22,6 +22,8 @@ package struct MountRequirements: Hashable, Sendable {
     package var preferred: [MountWrite] = []
     /// Whether the step may be sent to the node that has the writes, if they cannot be copied.
     package var mayMove = false
+    /// The mounts, as in `MountWrite.mount`, that its build fills again from an empty directory.
+    package var emptied: [UInt64] = []
     /// Whether the cluster may have started the step before, or is repairing its build.
     package var isRepeat: Bool = false
 

@@ -7,6 +7,7 @@ internal import Logging
 internal import OCI
 internal import Synchronization
 internal import Tasks
+internal import Transfer
 internal import Worker
 
 /// Carries out the decisions of `BranchTable.choose` for the mounts of one step.
@@ -18,6 +19,7 @@ struct BranchFinder: Sendable {
 
     private let mounts: ClusterMounts
     private let uses: [CacheMountUse]
+    private let sources: StepSources
     private let context: OperationContext
     /// The offers for all the step's mounts, which are requested together.
     private var found = (depth: BranchSearch.Depth.local, offers: [BranchOffer]())
@@ -27,7 +29,8 @@ struct BranchFinder: Sendable {
 
     private var dialer: any PeerDialer { mounts.dialer }
 
-    init(mounts: ClusterMounts, uses: [CacheMountUse], context: OperationContext) {
+    init(mounts: ClusterMounts, uses: [CacheMountUse], sources: StepSources, context: OperationContext) {
+        self.sources = sources
         self.mounts = mounts
         self.uses = uses
         self.context = context
@@ -45,11 +48,13 @@ struct BranchFinder: Sendable {
         request.requirements = context.mountRequirements
         request.requirements.required.removeAll { [mount = use.hash] in $0.mount != mount }
         request.requirements.preferred.removeAll { [mount = use.hash] in $0.mount != mount }
+        request.requirements.emptied.removeAll { [mount = use.hash] in $0 != mount }
         if context.ignoresCache || context.resetMounts.contains(use.id) {
             await catchUp()
             request.hasReset = await mounts.reset(request.mount, by: user.build)
         }
         var (search, origin, notice) = (BranchSearch(), Holder?.none, WaitLine(context.progress))
+        var conflict: SourceHistory.Conflict?
         defer { notice.end() }
         while true {
             try Task.checkCancellation()
@@ -64,9 +69,23 @@ struct BranchFinder: Sendable {
             case .granted(let branch, let preparation, let reason):
                 notice.end()
                 guard try await prepare(branch, preparation, use) else { continue }
-                return (request, branch, report(reason, of: branch, preparation, from: origin, use))
+                if let found = admit(request, to: branch, use) {
+                    conflict = found
+                    search.declined.append(BranchSearch.Declined(branch: branch, write: found.write))
+                    mounts.handle(.declined(branch, step: step))
+                    continue
+                }
+                var line: String = report(reason, of: branch, preparation, from: origin, use)
+                if let conflict {
+                    line += ", because \(Self.describe(conflict))"
+                    context.progress(.done("cache mount \(line)"))
+                }
+                return (request, branch, line)
             case .move(let node): throw CacheMountError.elsewhere(node)
-            case .missing(let writes): throw CacheMountError.missing(writes)
+            case .missing(let writes):
+                guard let conflict else { throw CacheMountError.missing(writes) }
+                context.progress(.done("cache mount \(use.id): starts empty, because \(Self.describe(conflict))"))
+                throw CacheMountError.missing(request.requirements.required, emptied: [use.hash])
             case .search(let depth): await find(depth, project: user.project)
             case .save(let offer): try await save(offer, use)
             case .fetch(let offer):
@@ -84,6 +103,25 @@ struct BranchFinder: Sendable {
                 if holder.node != dialer.selfID { await refresh(holder) }
             }
         }
+    }
+
+    /// Records the step's sources in a directory, or returns the reason why it has to choose again.
+    private func admit(_ request: BranchRequest, to branch: BranchID, _ use: CacheMountUse) -> SourceHistory.Conflict? {
+        guard mounts.checksSources(sources, for: use) else { return nil }
+        let others: [Branch.User] = mounts.table[branch]?.holders.filter { $0.writes && $0.step != request.step } ?? []
+        let step: SourceHistory.Entrant = SourceHistory.Entrant(
+            sources: sources, build: request.user.build, requirements: request.requirements,
+            activeBuilds: Set(others.map(\.build)))
+        let conflict: SourceHistory.Conflict? = mounts.storage.admit(step, to: branch, isForced: request.isSingleBranch)
+        guard let conflict, request.isSingleBranch else { return conflict }
+        context.warn(use.id, "is a single-branch mount, and \(Self.describe(conflict))")
+        return nil
+    }
+
+    private static func describe(_ conflict: SourceHistory.Conflict) -> String {
+        let more: String = conflict.paths.count > 1 ? " (and \(conflict.paths.count - 1) more)" : ""
+        return "its last use left outputs of other sources: \(conflict.paths[0].debugDescription)\(more) differs, "
+            + "but is not newer than them"
     }
 
     /// A mount that stays on its node can still send a step to the node that has its required writes.

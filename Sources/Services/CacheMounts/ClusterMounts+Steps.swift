@@ -14,16 +14,12 @@ package import Worker
 
 /// Gives steps their directories.
 extension ClusterMounts: CacheMountProvider {
-    /// Substrings of the ids of well-known caches whose tools compare content or versions, never modification times.
-    private static let contentKeyedCaches = [
-        "go-build", "pkg/mod", "cache/apt", "lib/apt", "cache/apk", "cache/dnf", "cache/yum", "cache/pip", "cache/uv",
-        ".npm", "pnpm", "yarn", ".m2", ".gradle", ".nuget", "cargo/registry", "cargo/git", "ccache",
-    ]
-
     private struct Grant: Sendable {
         let use: CacheMountUse
         let request: BranchRequest
         let branch: BranchID
+        /// Nil until the step has begun, and for a mount that it only reads.
+        var write: MountWrite?
     }
 
     package func acquire(
@@ -41,7 +37,7 @@ extension ClusterMounts: CacheMountProvider {
         var (lease, grants, unlocks) = (CacheMountLease(), [Grant](), [@Sendable () -> Void]())
         do {
             for use in uses where settings.isSingleBranch(use.id) { unlocks.append(try await lock(use, context)) }
-            var finder = BranchFinder(mounts: self, uses: uses, context: context)
+            var finder = BranchFinder(mounts: self, uses: uses, sources: sources, context: context)
             for use in uses {
                 let (request, branch, line) = try await finder.directory(for: use, step: step, user: user)
                 grants.append(Grant(use: use, request: request, branch: branch))
@@ -54,7 +50,9 @@ extension ClusterMounts: CacheMountProvider {
             throw error
         }
         lease.paths = grants.map { storage.path(of: $0.branch) }
-        lease.writes = await begin(grants, step: step, sources: sources, context)
+        grants = await begin(grants, step: step, context)
+        lease.writes = grants.compactMap(\.write)
+        await record(sources, in: grants, hasEnded: false)
         let announced = grants.filter(\.use.writes).map { announce($0.request.mount, project: project) }
         lease.discard = { [self, grants] path in
             for grant in grants where storage.path(of: grant.branch) == path {
@@ -66,9 +64,8 @@ extension ClusterMounts: CacheMountProvider {
         }
         lease.abort = { [self] error in handle(.aborted(step: step, isInterrupted: isInterruption(error))) }
         lease.release = { [self, grants, unlocks] in
-            for grant in grants {
-                storage.stepEnded(in: grant.branch, text: grant.use.text, sources: grant.use.writes ? sources : nil)
-            }
+            for grant in grants { storage.stepEnded(in: grant.branch, text: grant.use.text) }
+            await record(sources, in: grants, hasEnded: true)
             change { [now = clock.elapsed, time = unixMilliseconds] in
                 $0.propagateProducers(of: context, at: time)
                 $0.secretUses[step] = nil
@@ -107,38 +104,35 @@ extension ClusterMounts: CacheMountProvider {
         }
     }
 
-    /// Adds a step's writes to the histories of its branches, and returns them.
-    private func begin(
-        _ grants: [Grant], step: Int, sources: StepSources, _ context: OperationContext
-    ) async -> [MountWrite] {
+    /// Whether a step must not get a directory with outputs of other sources.
+    func checksSources(_ sources: StepSources, for use: CacheMountUse) -> Bool {
+        use.writes && !sources.isEmpty && !settings.isDownloadCache(use.id)
+    }
+
+    private func record(_ sources: StepSources, in grants: [Grant], hasEnded: Bool) async {
+        for grant in grants where checksSources(sources, for: grant.use) {
+            guard let write = grant.write else { continue }
+            await storage.record(write, of: sources, in: grant.branch, hasEnded: hasEnded)
+        }
+    }
+
+    /// Adds a step's writes to the histories of its branches, and returns the grants with them.
+    private func begin(_ grants: [Grant], step: Int, _ context: OperationContext) async -> [Grant] {
         let (now, time) = (clock.elapsed, unixMilliseconds)
-        let (writes, wereSynced) = change { state in
+        let (begun, wereSynced) = change { state in
             let wereSynced = grants.filter { $0.use.writes && state.table[$0.branch]?.record.isSynced == true }
-            let writes = grants.compactMap {
-                state.table.begin(
+            let begun: [Grant] = grants.map {
+                let write: MountWrite? = state.table.begin(
                     $0.request, in: $0.branch, mount: $0.use.hash, at: now, unixMilliseconds: time)
+                return Grant(use: $0.use, request: $0.request, branch: $0.branch, write: write)
             }
             state.secretUses[step] = context.secretUse
             state.propagateMarks()
             state.propagateProducers(of: context, at: time)
-            return (writes, wereSynced)
+            return (begun, wereSynced)
         }
         for grant in wereSynced { await storage.flushState(of: grant.branch) }
-        for grant in grants where grant.use.writes {
-            let paths = storage.stepBegan(in: grant.branch, sources: sources)
-            guard let first = paths.first, !Self.contentKeyedCaches.contains(where: { grant.use.id.contains($0) })
-            else {
-                continue
-            }
-            let more = paths.count > 1 ? " (and \(paths.count - 1) more)" : ""
-            context.warn(
-                grant.use.id,
-                "may hold outputs of other sources: \(first)\(more) differs from the last run of this command, but its "
-                    + "modification time is older than that run. Tools that compare times (make, ninja, Cargo) will not "
-                    + "rebuild it. Give each branch its own mount (id=NAME-$BRANCH), or use sharing=locked and touch the "
-                    + "sources in this step")
-        }
-        return writes
+        return begun
     }
 
     /// Returns a step's mount, and then those of its ancestor scopes up to the first one that was reset.

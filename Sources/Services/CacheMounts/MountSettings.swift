@@ -5,10 +5,20 @@ internal import ClusterModel
 ///
 /// In a list of ids, a trailing `*` matches any suffix.
 package struct MountSettings: Sendable, Hashable {
+    /// Substrings of the ids of well-known caches whose tools compare content or versions, never modification times.
+    private static let knownDownloadCaches: [String] = [
+        "go-build", "pkg/mod", "cache/apt", "lib/apt", "cache/apk", "cache/dnf", "cache/yum", "cache/zypp",
+        "cache/pacman", "cache/pip", "cache/uv", "pypoetry", "conda/pkgs", ".npm", "pnpm", "yarn", ".bun/", ".m2",
+        ".gradle", ".ivy2", "coursier", ".nuget", "cargo/registry", "cargo/git", "ccache", "composer", "bundle/cache",
+        ".gem", ".hex", "pub-cache",
+    ]
+
     /// The ids of mounts that this node neither copies nor gives to other nodes.
     package var local: [String] = []
     /// The ids of mounts that one step at a time uses in the whole cluster, so that they never branch.
     package var singleBranch: [String] = []
+    /// The ids of further mounts that steps share whatever their sources are.
+    package var downloadCaches: [String] = []
     /// Whether other scopes inherit the mounts of the root scope, in which unrelated projects build.
     package var sharesRootScope: Bool = false
     /// The maximum size of a snapshot.
@@ -31,6 +41,10 @@ package struct MountSettings: Sendable, Hashable {
     func isLocal(_ id: String) -> Bool { Self.matches(id, local) }
 
     func isSingleBranch(_ id: String) -> Bool { Self.matches(id, singleBranch) }
+
+    func isDownloadCache(_ id: String) -> Bool {
+        Self.knownDownloadCaches.contains { id.contains($0) } || Self.matches(id, downloadCaches)
+    }
 
     /// The Dockerfile frontend prefixes the user's id with a namespace and a slash; both forms match.
     private static func matches(_ id: String, _ patterns: [String]) -> Bool {

@@ -15,10 +15,12 @@ package struct StepSources: Sendable {
         let modified: Int64
     }
 
-    /// The hash of the step's arguments.
+    /// The hash of the step's arguments and platform.
     package let command: UInt64
     /// The files by the hash of their path in the container.
     private(set) var files: [UInt64: File] = [:]
+
+    package var isEmpty: Bool { files.isEmpty }
 
     /// Creates an empty list for a command.
     package init(command: [String]) { self.command = Self.hash(Array(command.joined(separator: "\0").utf8)) }
@@ -45,8 +47,6 @@ package struct StepSources: Sendable {
     }
 
     /// FNV-1a.
-    ///
-    /// A collision causes at most a wrong or missing warning.
     private static func hash(_ bytes: [UInt8]) -> UInt64 {
         bytes.reduce(0xcbf2_9ce4_8422_2325) { ($0 ^ UInt64($1)) &* 0x100_0000_01b3 }
     }
@@ -58,34 +58,78 @@ package struct StepSources: Sendable {
 package struct SourceHistory: Sendable {
     /// The number of commands tracked per mount; the least recently run are dropped.
     static let commandsMax = 8
-    /// Version 0.2.0 has written other data with the format 2.
-    private static let format: UInt8 = 3
+    /// Format 3 has no builds and writes. Version 0.2.0 has written other data with the format 2.
+    private static let format: UInt8 = 4
+
+    /// A step that has been given a directory, and has not started yet.
+    package struct Entrant: Sendable {
+        let sources: StepSources
+        let build: UInt64
+        let requirements: MountRequirements
+        /// The builds of the other steps that can write to the directory now.
+        let activeBuilds: Set<UInt64>
+
+        package init(sources: StepSources, build: UInt64, requirements: MountRequirements, activeBuilds: Set<UInt64>) {
+            self.sources = sources
+            self.build = build
+            self.requirements = requirements
+            self.activeBuilds = activeBuilds
+        }
+    }
+
+    /// A run of a step's command with other sources, whose outputs the step would take for its own.
+    package struct Conflict: Hashable, Sendable {
+        /// The sorted paths of the source files that differ, but are not newer than those outputs.
+        package let paths: [String]
+        /// Nil if that run has not begun yet, or was stored in format 3.
+        package let write: MountWrite?
+    }
 
     private struct Run: Sendable {
         /// Unix nanoseconds; no output of the run is newer.
         var time: Int64
         var contents: [UInt64: UInt32] = [:]
+        /// Its build, after those of the runs that it has joined.
+        var builds: [UInt64] = []
+        var write: MountWrite?
     }
 
     private var runs: [UInt64: Run] = [:]
 
     package init() {}
 
-    /// Returns the sorted paths of files that differ from the command's last run, but are not newer than that run.
-    package func backdatedChanges(in sources: StepSources) -> [String] {
-        guard let run = runs[sources.command] else { return [] }
-        return sources.files.compactMap { key, file in
-            guard let content = run.contents[key], content != file.content, file.modified <= run.time else {
-                return nil
-            }
+    /// Returns the reason why a step must not run in the directory.
+    ///
+    /// A step accepts the runs whose writes it needs. If it needs any, it also accepts those of its own build, because
+    /// no repetition could separate it from them.
+    package func conflict(with step: Entrant) -> Conflict? {
+        guard let run = runs[step.sources.command] else { return nil }
+        let needed: [MountWrite] = step.requirements.required + step.requirements.preferred
+        if let write = run.write, needed.contains(write) { return nil }
+        if run.builds == [step.build], !step.requirements.required.isEmpty { return nil }
+        // A running step has yet to write its outputs.
+        let time: Int64 = step.activeBuilds.isDisjoint(with: run.builds) ? run.time : .max
+        let paths: [String] = step.sources.files.compactMap { key, file in
+            guard let content = run.contents[key], content != file.content, file.modified <= time else { return nil }
             return String(decoding: file.path, as: UTF8.self)
-        }.sorted()
+        }
+        return paths.isEmpty ? nil : Conflict(paths: paths.sorted(), write: run.write)
     }
 
-    /// Records that a command has written to the mount until `unixNanoseconds`.
-    package mutating func record(_ sources: StepSources, unixNanoseconds: Int64) {
-        runs[sources.command] = Run(time: unixNanoseconds, contents: sources.files.mapValues(\.content))
+    /// Records that a step will run in the directory.
+    package mutating func admit(_ step: Entrant, unixNanoseconds: Int64) {
+        let joined: [UInt64] = (runs[step.sources.command]?.builds ?? []).filter {
+            $0 != step.build && step.activeBuilds.contains($0)
+        }
+        runs[step.sources.command] = Run(
+            time: unixNanoseconds, contents: step.sources.files.mapValues(\.content), builds: joined + [step.build])
         dropOldRuns()
+    }
+
+    /// Records that an admitted step has written to the mount until `unixNanoseconds`.
+    package mutating func record(_ write: MountWrite, of sources: StepSources, unixNanoseconds: Int64) {
+        runs[sources.command]?.write = write
+        runs[sources.command]?.time = unixNanoseconds
     }
 
     private mutating func dropOldRuns() {
@@ -93,7 +137,7 @@ package struct SourceHistory: Sendable {
         for (command, _) in newest.dropFirst(Self.commandsMax) { runs[command] = nil }
     }
 
-    /// The form in a snapshot of the mount.
+    /// The form in a snapshot of the mount, and beside its directory.
     package var encoded: [UInt8] {
         var writer = ByteWriter()
         writer.append(Self.format)
@@ -101,6 +145,9 @@ package struct SourceHistory: Sendable {
         for (command, run) in runs.sorted(by: { $0.key < $1.key }) {
             writer.append(command)
             writer.append(UInt64(bitPattern: run.time))
+            for word in [run.builds.last, run.write?.mount, run.write?.writer, run.write?.number] {
+                writer.append(word ?? 0)
+            }
             writer.appendVarint(run.contents.count)
             for (path, content) in run.contents.sorted(by: { $0.key < $1.key }) {
                 writer.append(path)
@@ -113,10 +160,17 @@ package struct SourceHistory: Sendable {
     /// Reads `encoded`.
     package init(decoding bytes: [UInt8]) throws(CodecError) {
         var reader = ByteReader(bytes)
-        guard try reader.read(UInt8.self) == Self.format else { throw .invalid(field: "format") }
+        let format: UInt8 = try reader.read()
+        guard format == 3 || format == Self.format else { throw .invalid(field: "format") }
         for _ in 0..<(try reader.readVarint("commands", limit: Self.commandsMax)) {
             let command = try reader.read(UInt64.self)
             var run = Run(time: Int64(bitPattern: try reader.read(UInt64.self)))
+            if format == Self.format {
+                run.builds = [try reader.read()]
+                let write: MountWrite = try MountWrite(
+                    mount: reader.read(), writer: reader.read(), number: reader.read())
+                if write.number > 0 { run.write = write }
+            }
             for _ in 0..<(try reader.readVarint("source files", limit: StepSources.filesMax)) {
                 let path = try reader.read(UInt64.self)
                 run.contents[path] = try reader.read(UInt32.self)

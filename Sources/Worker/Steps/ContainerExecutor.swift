@@ -119,7 +119,8 @@ package final class ContainerExecutor: Sendable {
         try Task.checkCancellation()
         try op.check(entitlements: context.entitlements)
         try Emulation.check(platform)
-        let request = try await resolveRequest(op, resources: resources, inputs: inputs, context: context, share: share)
+        let request = try await resolveRequest(
+            op, platform: platform, resources: resources, inputs: inputs, context: context, share: share)
         let outputs: [LayerChain?]
         do {
             try context.willStart(request.cacheLease.writes, request.cacheLease.branches)
@@ -213,7 +214,8 @@ package final class ContainerExecutor: Sendable {
     }
 
     func resolveRequest(
-        _ written: Pb_ExecOp, resources: Pb_LinuxResources?, inputs: [LayerChain], context: OperationContext,
+        _ written: Pb_ExecOp, platform: Pb_Platform? = nil, resources: Pb_LinuxResources?, inputs: [LayerChain],
+        context: OperationContext,
         share: StepResourceOptions = StepResourceOptions()
     ) async throws -> Request {
         let op = written.withAbsoluteMounts
@@ -236,7 +238,7 @@ package final class ContainerExecutor: Sendable {
         }
         request.environmentSecrets = try await variables(of: op.secretenv, context)
         request.mounts = try await withoutMissingAgents(sorted, context)
-        try await acquireCaches(&request)
+        try await acquireCaches(&request, platform: platform)
         return request
     }
 

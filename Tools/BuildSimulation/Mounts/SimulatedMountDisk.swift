@@ -97,7 +97,8 @@ final class SimulatedMountDisk: MountStorage, LayerStore, @unchecked Sendable {
         _ = pins.hold([layer.id])
     }
 
-    func stepBegan(in id: BranchID, sources: StepSources) -> [String] { [] }
-    func stepEnded(in id: BranchID, text: String, sources: StepSources?) {}
+    func admit(_ step: SourceHistory.Entrant, to id: BranchID, isForced: Bool) -> SourceHistory.Conflict? { nil }
+    func record(_ write: MountWrite, of sources: StepSources, in id: BranchID, hasEnded: Bool) {}
+    func stepEnded(in id: BranchID, text: String) {}
     func usage(of id: BranchID, scope: CacheScope, isInUse: Bool) -> CacheUsage? { nil }
 }

@@ -54,6 +54,8 @@ package final class Dispatcher: Sendable {
         var crashes: [StepCrashes] = []
         /// Receives its duration in seconds.
         var timed: @Sendable (Double) async -> Void = { _ in }
+        /// Receives the cache mounts that its builds must fill again from an empty directory.
+        var emptied: @Sendable ([UInt64]) async -> Void = { _ in }
         /// Receives each node on which it is placed.
         var placed: @Sendable (PeerID) async -> Void = { _ in }
 
@@ -308,7 +310,8 @@ package final class Dispatcher: Sendable {
         case .draining: return .draining
         case .rejected(let capabilities): return .rejected(capabilities)
         case .blocked(.elsewhere(let holder)): return .mountsAt(holder)
-        case .blocked(.missing(let writes)):
+        case .blocked(.missing(let writes, let emptied)):
+            if !emptied.isEmpty { await work.emptied(emptied) }
             let runs = work.mountWriters.filter { $0.mountWrites.contains(where: writes.contains) }
             return .ended(.mountWritesMissing(work.id, runs))
         case .finished(let record, let merged, let moved, let seconds):

@@ -31,6 +31,11 @@ extension SolverShell {
         broadcaster(of: id).status(.done("the cache mounts lack the files of \(steps) again first"))
     }
 
+    /// Makes the builds of a vertex fill these cache mounts again, without the outputs of other builds.
+    func empty(_ mounts: [UInt64], for id: VertexID) {
+        for build in solver.builds(of: id) { clients[build]?.emptiedMounts.formUnion(mounts) }
+    }
+
     /// Whether a result derives from a run that one of the vertex's builds replaces.
     func hasLostWriters(_ lineage: Lineage, for id: VertexID) -> Bool {
         solver.builds(of: id).contains { build in

@@ -52,6 +52,8 @@ extension SolverShell {
         var refreshes = false
         /// The runs whose writes to cache mounts a step has missed, and that the build therefore replaces, by key.
         var lostWriters: [CacheKey: Lineage.Run] = [:]
+        /// See `MountRequirements.emptied`.
+        var emptiedMounts: Set<UInt64> = []
         /// The steps for which the client has asked to ignore the cache.
         var uncachedSteps: Set<Digest> = []
         /// The nodes that crashed while they ran its steps.

@@ -76,6 +76,8 @@ extension SolverShell {
         work.mountWriters = writers.required
         work.step.mountRequirements = writers.requirements
         work.step.mountRequirements.isRepeat = sharers.contains { $0.traits.hasFailedOver || !$0.lostWriters.isEmpty }
+        work.step.mountRequirements.emptied = Set(sharers.flatMap(\.emptiedMounts)).sorted()
+        work.emptied = { await self.empty($0, for: id) }
         work.starts = starts[id] ?? StepStarts()
         starts[id] = work.starts
         work.buildLabels = sharers.map(\.limits.labels)

@@ -177,6 +177,7 @@ package struct ExecutionService: NodeComponent {
         execution.resetMounts = Set(request.resetMounts)
         execution.mountRequirements.required = PeerMessage.writes(request.mounts.required)
         execution.mountRequirements.preferred = PeerMessage.writes(request.mounts.preferred)
+        execution.mountRequirements.emptied = request.mounts.emptied
         execution.mountRequirements.mayMove = request.mounts.mayMove
         execution.mountRequirements.isRepeat = request.mounts.isRepeat
         execution.starts = StepStarts(count: Int(request.starts))
@@ -210,7 +211,9 @@ package struct ExecutionService: NodeComponent {
             case .requeued(let node): $0.requeuedFor = node.rawValue
             case .draining: $0.requeuedFor = dialer.selfID.rawValue
             case .rejected(let capabilities): $0.rejected = capabilities.rawValue
-            case .blocked(.missing(let writes)): $0.missingWrites.required = PeerMessage.words(writes)
+            case .blocked(.missing(let writes, let emptied)):
+                $0.missingWrites.required = PeerMessage.words(writes)
+                $0.missingWrites.emptied = emptied
             case .blocked(.elsewhere(let node)): $0.mountsAt = node.rawValue
             }
         }

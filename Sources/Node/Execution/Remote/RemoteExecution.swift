@@ -89,7 +89,8 @@ package final class RemoteExecution: NodeComponent {
                 case .requeuedFor(peer.rawValue): return .draining
                 case .requeuedFor(let node): return .requeued(for: PeerID(rawValue: node))
                 case .rejected(let bits): return .rejected(NodeCapabilities(rawValue: bits))
-                case .missingWrites(let writes): return .blocked(.missing(PeerMessage.writes(writes.required)))
+                case .missingWrites(let writes):
+                    return .blocked(.missing(PeerMessage.writes(writes.required), emptied: writes.emptied))
                 case .mountsAt(let node): return .blocked(.elsewhere(PeerID(rawValue: node)))
                 case nil: throw PeerCallError.malformed("a response of an unknown type")
                 }
@@ -157,6 +158,7 @@ package final class RemoteExecution: NodeComponent {
         request.resetMounts = execution.resetMounts.sorted()
         request.mounts.required = PeerMessage.words(execution.mountRequirements.required)
         request.mounts.preferred = PeerMessage.words(execution.mountRequirements.preferred)
+        request.mounts.emptied = execution.mountRequirements.emptied
         request.mounts.mayMove = execution.mountRequirements.mayMove
         request.mounts.isRepeat = execution.mountRequirements.isRepeat
         request.starts = UInt32(clamping: execution.starts.count)

@@ -53,6 +53,14 @@ struct BranchSearch: Sendable {
         let isSnapshot: Bool
     }
 
+    /// A directory that the step has given back, because a run with other sources has written to it.
+    struct Declined: Sendable {
+        let branch: BranchID
+        let write: MountWrite?
+    }
+
+    /// After this many declined directories, the step copies no further snapshot.
+    private static let declinedCopiesMax: Int = 3
     /// A second transfer gets a snapshot that its holder has rebuilt after the first one found it damaged.
     private static let attemptsMax = (ofOffer: 2, total: 24)
 
@@ -60,7 +68,14 @@ struct BranchSearch: Sendable {
     var offers: [BranchOffer] = []
     /// The start of its first wait for a step.
     var waitingSince: Duration?
+    var declined: [Declined] = []
     private var attempts: [Attempt] = []
+
+    /// Whether a state is known or likely to have outputs of other sources; `directory` is nil for a copy.
+    func avoids(_ history: MountHistory, directory: BranchID?) -> Bool {
+        directory == nil && declined.count >= Self.declinedCopiesMax
+            || declined.contains { $0.branch == directory || $0.write.map(history.contains) == true }
+    }
 
     /// Counts an attempt to save, fetch or restore an offer; one that works is not repeated.
     mutating func attempted(_ offer: BranchOffer) { attempts.append(Self.attempt(of: offer)) }

@@ -47,7 +47,9 @@ extension BranchTable {
         let withheld: [MountHistory] = withheldHistories(for: request, search)
         removeCopies(of: withheld, for: request)
         let (found, dropped) = options(for: request, search, at: now)
-        let all: [Option] = found.filter { !withheld.contains(where: $0.history.overlaps) }
+        let all: [Option] = found.filter {
+            !withheld.contains(where: $0.history.overlaps) && !mayHaveOtherOutputs($0, for: request, search)
+        }
         let ranked = ranked(all.filter { request.requirements.required.allSatisfy($0.history.contains) }, for: request)
         // The newest state may be a replica, on a node that has not written.
         if request.isSingleBranch, search.depth < .all { return .search(.all) }
@@ -141,6 +143,19 @@ extension BranchTable {
         empty.generation = request.sources[0].generation.stamp
         options = options.filter { $0.offer != nil || isCurrent($0.history, 0, request) }
         return (options + [Option(place: .empty, history: empty, depth: keys.count)], dropped)
+    }
+
+    /// Whether a state may have outputs of other sources than those of the step, or of a later one that it runs again for.
+    private func mayHaveOtherOutputs(_ option: Option, for request: BranchRequest, _ search: BranchSearch) -> Bool {
+        var directory: BranchID?
+        switch option.place {
+        case .empty: return false
+        case .directory(let branch): directory = branch.id
+        case .offer: break
+        }
+        if search.avoids(option.history, directory: directory) { return true }
+        guard !request.requirements.emptied.isEmpty, request.requirements.required.isEmpty else { return false }
+        return option.history.head != nil && option.history.builds.entries.map(\.key) != [request.user.build]
     }
 
     /// Returns the known states of the mounts that are withheld from a step.

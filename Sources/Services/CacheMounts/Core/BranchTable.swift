@@ -15,6 +15,8 @@ struct BranchTable: Sendable {
     enum Event: Sendable {
         /// A step has ended, or has not started after all.
         case released(step: Int)
+        /// A step has given a directory back before its start, and chooses another one.
+        case declined(BranchID, step: Int)
         /// A step has started and has no result; `isInterrupted` if its node knows that the cluster is the cause.
         case aborted(step: Int, isInterrupted: Bool)
         /// A step has written too much to the directory.
@@ -110,6 +112,10 @@ struct BranchTable: Sendable {
             for branch in branches where branch.holders.contains(where: { $0.step == step }) {
                 release(branch.id, by: step, at: now)
             }
+        case .declined(let id, let step):
+            // With snapshots, the next such step can start from the state before the other build.
+            update(id) { $0.isContended = true }
+            release(id, by: step, at: now)
         case .aborted(let step, let isInterrupted): abort(step, isInterrupted: isInterrupted)
         case .discarded(let id): update(id) { $0.isDiscarded = true }
         case .restored(let id):

@@ -3,12 +3,15 @@ internal import Files
 internal import Glibc
 internal import OCI
 internal import Tasks
+internal import Transfer
 
 /// The file `state-KEY-NUMBER` with a branch's record, whose extended attributes hold its usage for `du`.
 ///
 /// It is rewritten in place, which keeps those attributes. A checksum shows whether a power loss has torn it.
 struct BranchStateFile: Sendable {
     static let prefix = "state-"
+    /// The prefix of the file with the `SourceHistory` of a directory whose snapshot may be older.
+    private static let sourcesPrefix: String = "sources-"
     static let format: UInt8 = 3
     private static let bytesMax = 1 << 20
     /// The attribute in which version 0.2.0 kept the state.
@@ -23,7 +26,7 @@ struct BranchStateFile: Sendable {
 
     /// Returns the name of the branch that a directory or a state file belongs to.
     static func branchName(_ file: String) -> String {
-        file.hasPrefix(prefix) ? String(file.dropFirst(prefix.count)) : file
+        String(file.trimmingPrefix(prefix).trimmingPrefix(sourcesPrefix))
     }
 
     /// Returns the record, without a directory that a power loss may have damaged; nil if there is no intact one.
@@ -86,6 +89,24 @@ struct BranchStateFile: Sendable {
     }
 
     func remove() { unlink(path) }
+
+    private var sourcesPath: String { "\(root)/\(Self.sourcesPrefix)\(name)" }
+
+    func readSources() -> SourceHistory? {
+        try? SourceHistory(
+            decoding: FileDescriptor.open(sourcesPath, O_RDONLY).readAll(bytesMax: 16 << 20, name: sourcesPath))
+    }
+
+    /// Writes the sources in place; a crash meanwhile drops the directory, because its step has not ended yet.
+    func writeSources(_ sources: SourceHistory?) {
+        guard let sources else { return }
+        do {
+            try FileDescriptor.open(sourcesPath, O_WRONLY | O_CREAT, mode: 0o600)
+                .writeAll(sources.encoded, name: sourcesPath)
+        } catch { removeSources() }
+    }
+
+    func removeSources() { unlink(sourcesPath) }
 
     /// Decodes the state of version 0.2.0; its directory becomes a branch whose writers are unknown.
     private func decodeFormer(_ state: [UInt8], of id: BranchID, scopePath: String) throws -> BranchRecord? {

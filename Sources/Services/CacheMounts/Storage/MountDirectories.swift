@@ -42,6 +42,8 @@ package final class MountDirectories: MountStorage {
     /// On tmpfs, a write through a mapping that was read first does not change a file's times (Linux 6.1, mm/shmem.c).
     private let trustsTimes: Bool
     private let state = Mutex(State())
+    /// Orders the writes of steps that end together in one directory.
+    private let sourcesFileLock: Mutex<Void> = Mutex(())
 
     private var snapshots: SnapshotStore { fetcher.snapshots }
     package var layers: any LayerStore { snapshots }
@@ -77,8 +79,9 @@ package final class MountDirectories: MountStorage {
             guard record.hasDirectory || record.snapshot != nil else { continue }
             write(record, of: id, keepsDirectory: record.hasDirectory)
             found.append((id, record))
-            guard let layer = record.layer, record.hasDirectory else { continue }
-            state.withLock { $0.sources[id] = snapshots.sources(in: layer) }
+            guard record.hasDirectory else { continue }
+            let sources: SourceHistory? = stateFile(of: id).readSources() ?? record.layer.map(snapshots.sources(in:))
+            state.withLock { $0.sources[id] = sources }
         }
         let kept = Set(found.map { "\($0.0)" })
         for name in names where !kept.contains(BranchStateFile.branchName(name)) { FileTree.remove("\(root)/\(name)") }
@@ -113,6 +116,7 @@ package final class MountDirectories: MountStorage {
         let aside = temporaryPath()
         guard rename(path(of: id), aside) == 0 else { return }
         TreeDiskUsage.invalidate(stateFile(of: id).path)
+        stateFile(of: id).removeSources()
         state.withLock { state in
             state.droppedPaths.append(aside)
             state.digests[id] = nil
@@ -188,6 +192,7 @@ package final class MountDirectories: MountStorage {
             }
             keep(digests, of: id)
             state.withLock { $0.sources[id] = sources }
+            stateFile(of: id).removeSources()
         } catch {
             // This quarantines a damaged layer, so that no later one shares its files.
             if !Task.isCancelled { _ = try? await fetcher.integrity.verify([layer.id]) }
@@ -255,19 +260,32 @@ package final class MountDirectories: MountStorage {
         }
     }
 
-    // MARK: Usage
+    // MARK: Sources
 
-    package func stepBegan(in id: BranchID, sources: StepSources) -> [String] {
+    package func admit(_ step: SourceHistory.Entrant, to id: BranchID, isForced: Bool) -> SourceHistory.Conflict? {
         state.withLock { state in
-            defer { state.sources[id, default: SourceHistory()].record(sources, unixNanoseconds: UnixTime.now()) }
-            return state.sources[id]?.backdatedChanges(in: sources) ?? []
+            let conflict: SourceHistory.Conflict? = state.sources[id]?.conflict(with: step)
+            if conflict == nil || isForced {
+                state.sources[id, default: SourceHistory()].admit(step, unixNanoseconds: UnixTime.now())
+            }
+            return conflict
         }
     }
 
-    package func stepEnded(in id: BranchID, text: String, sources: StepSources?) {
+    package func record(_ write: MountWrite, of sources: StepSources, in id: BranchID, hasEnded: Bool) async {
+        state.withLock { $0.sources[id]?.record(write, of: sources, unixNanoseconds: UnixTime.now()) }
+        guard hasEnded else { return }
+        await Task {
+            try? await BlockingThread.runPooled { [self] in
+                sourcesFileLock.withLock { _ in stateFile(of: id).writeSources(state.withLock { $0.sources[id] }) }
+            }
+        }.value
+    }
+
+    // MARK: Usage
+
+    package func stepEnded(in id: BranchID, text: String) {
         stateFile(of: id).metadata.recordUse(text, at: UnixTime.seconds)
-        guard let sources else { return }
-        state.withLock { $0.sources[id, default: SourceHistory()].record(sources, unixNanoseconds: UnixTime.now()) }
     }
 
     package func usage(of id: BranchID, scope: CacheScope, isInUse: Bool) async -> CacheUsage? {

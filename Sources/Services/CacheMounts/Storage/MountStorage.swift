@@ -34,10 +34,12 @@ package protocol MountStorage: Sendable {
     /// Fetches a snapshot's layer and pins it in `pins`; one that nobody waits for takes only unused space and bandwidth.
     func fetch(_ layer: LayerDescriptor, from holder: Holder, isUrgent: Bool, pins: LayerPins) async throws
 
-    /// Returns the source files of a writing step that differ from those of the command's last run there, but are not newer.
-    func stepBegan(in id: BranchID, sources: StepSources) -> [String]
-    /// Records the use for `du`; `sources` is nil if the step could not write.
-    func stepEnded(in id: BranchID, text: String, sources: StepSources?)
+    /// Records the sources of a writing step, unless the directory has outputs of other sources and `isForced` is false.
+    func admit(_ step: SourceHistory.Entrant, to id: BranchID, isForced: Bool) -> SourceHistory.Conflict?
+    /// Records that an admitted step has written until now; with `hasEnded`, also across a restart.
+    func record(_ write: MountWrite, of sources: StepSources, in id: BranchID, hasEnded: Bool) async
+    /// Records the use for `du`.
+    func stepEnded(in id: BranchID, text: String)
     /// Measures a branch's directory for `du`; nil if the branch is gone.
     func usage(of id: BranchID, scope: CacheScope, isInUse: Bool) async -> CacheUsage?
 }

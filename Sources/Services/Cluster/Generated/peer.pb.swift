@@ -1335,6 +1335,8 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
 
     package var isRepeat: Bool = false
 
+    package var emptied: [UInt64] = []
+
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
@@ -5458,7 +5460,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest.Mounts: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_ExecuteRequest.protoMessageName + ".Mounts"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}required\0\u{1}preferred\0\u{3}may_move\0\u{3}is_repeat\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}required\0\u{1}preferred\0\u{3}may_move\0\u{3}is_repeat\0\u{1}emptied\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5470,6 +5472,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest.Mounts: SwiftProtobuf.Mes
       case 2: try { try decoder.decodeRepeatedFixed64Field(value: &self.preferred) }()
       case 3: try { try decoder.decodeSingularBoolField(value: &self.mayMove) }()
       case 4: try { try decoder.decodeSingularBoolField(value: &self.isRepeat) }()
+      case 5: try { try decoder.decodeRepeatedFixed64Field(value: &self.emptied) }()
       default: break
       }
     }
@@ -5488,6 +5491,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest.Mounts: SwiftProtobuf.Mes
     if self.isRepeat != false {
       try visitor.visitSingularBoolField(value: self.isRepeat, fieldNumber: 4)
     }
+    if !self.emptied.isEmpty {
+      try visitor.visitPackedFixed64Field(value: self.emptied, fieldNumber: 5)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -5496,6 +5502,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest.Mounts: SwiftProtobuf.Mes
     if lhs.preferred != rhs.preferred {return false}
     if lhs.mayMove != rhs.mayMove {return false}
     if lhs.isRepeat != rhs.isRepeat {return false}
+    if lhs.emptied != rhs.emptied {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -47,7 +47,9 @@ package struct CacheMountLease: Sendable {
 /// The reason why a step cannot start on this node with the writes to cache mounts that it depends on.
 package enum CacheMountError: Error, Hashable, Sendable {
     /// No branch has these writes together with the others, so their steps have to run again.
-    case missing([MountWrite])
+    ///
+    /// The `emptied` mounts have them only beside outputs of other sources, so those steps must start empty.
+    case missing([MountWrite], emptied: [UInt64] = [])
     /// Only that node has them, and they cannot be copied now.
     case elsewhere(PeerID)
 }

@@ -10,7 +10,7 @@ internal import Transfer
 /// Cache mounts (`RUN --mount=type=cache`) for steps.
 extension ContainerExecutor {
     /// Acquires a step's cache mounts; the caller must release `Request.cacheLease`.
-    func acquireCaches(_ request: inout Request) async throws {
+    func acquireCaches(_ request: inout Request, platform: Pb_Platform?) async throws {
         var wanted: [Digest: [Int]] = [:]
         for (position, mount) in request.mounts.enumerated() where mount.mountType == .cache {
             guard mount.input < request.inputs.count else {
@@ -39,7 +39,7 @@ extension ContainerExecutor {
             return use
         }
         request.cacheLease = try await cacheMounts.acquire(
-            uses, sources: sources(of: request), context: request.context)
+            uses, sources: sources(of: request, platform: platform), context: request.context)
         for (group, path) in zip(groups, request.cacheLease.paths) {
             for position in group.value { request.caches[position] = path }
         }
@@ -58,8 +58,10 @@ extension ContainerExecutor {
     }
 
     /// Returns the files that the build added to a step's inputs; layers with a blob belong to base images.
-    private func sources(of request: Request) -> StepSources {
-        var sources = StepSources(command: request.op.meta.args)
+    private func sources(of request: Request, platform: Pb_Platform?) -> StepSources {
+        // Each architecture has other tools among those files. Stored commands without one count for amd64.
+        let architecture: String = platform?.architecture ?? Platform.host.architecture
+        var sources = StepSources(command: request.op.meta.args + (architecture == "amd64" ? [] : [architecture]))
         for mount in request.mounts.reversed() + [request.root]
         where mount.mountType == .bind && request.inputs.indices.contains(Int(mount.input)) {
             for layer in request.inputs[Int(mount.input)].layers.reversed() where layer.blob == nil {
