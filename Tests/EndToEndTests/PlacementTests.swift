@@ -73,22 +73,39 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a build without a platform warns if the default depends on the node`() async throws {
+        @Test func `the default platform is the cluster's, whichever nodes join or remain`() async throws {
             try await withWorkspace { workspace in
-                let cluster = try await TestCluster.start(["a"], in: workspace)
-                let first = try cluster["a"]
-                let context = try workspace.context("FROM scratch\nCOPY Dockerfile /\n")
-                func warns(_ flags: String...) async throws -> Bool {
-                    try await first.mustBuild(context, base: cluster.base, flags + ["-o", workspace.path + "/out"])
-                        .errors.contains("by default, but node b for linux/s390x")
+                let foreign = ["--platform", "linux/s390x"]
+                // This machine has run alone before the cluster existed.
+                let earlier = try TestNode("b", in: workspace, more: foreign)
+                try await earlier.start()
+                _ = try await earlier.stop()
+                let cluster = try await TestCluster.start(["a"], in: workspace, more: ["--platform", "linux/riscv64"])
+                let (first, seed) = (try cluster["a"], try await cluster["a"].peerAddress())
+                let context = try workspace.context(
+                    "FROM scratch\nARG TARGETARCH BUILDARCH\nCOPY <<END /platform\n$TARGETARCH $BUILDARCH\nEND\n")
+                func platform(at node: TestNode) async throws -> String {
+                    try await node.mustBuild(context, base: cluster.base, ["-o", workspace.path + "/out"])
+                    return try workspace.text(of: workspace.path + "/out/platform")
                 }
-                let other = try TestNode(
-                    "b", in: workspace, join: [try await first.peerAddress()], keyFile: workspace.path + "/key",
-                    more: ["--platform", "linux/s390x"])
+                func join(_ name: String, _ flags: [String]) async throws -> TestNode {
+                    let node = try TestNode(
+                        name, in: workspace, join: [seed], keyFile: workspace.path + "/key", more: flags)
+                    try await node.start()
+                    return node
+                }
+                let other = try await join("b", foreign)
+                for node in [other, first] { #expect(try await platform(at: node) == "riscv64 riscv64\n") }
+
+                let configured = try await join("c", ["--default-platform", "linux/ppc64le"])
+                for node in [configured, first, other] {
+                    try await eventually("\(node.name) follows the setting", within: 30) {
+                        try await platform(at: node) == "ppc64le ppc64le\n"
+                    }
+                }
+                for node in [first, configured, other] { _ = try await node.stop() }
                 try await other.start()
-                try await first.waitForMember("b", "alive")
-                #expect(try await warns())
-                #expect(try await !warns("--platform", "linux/amd64"))
+                #expect(try await platform(at: other) == "ppc64le ppc64le\n")
             }
         }
 

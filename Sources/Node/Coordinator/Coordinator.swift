@@ -18,8 +18,8 @@ internal import Worker
 package struct Coordinator: Sendable {
     /// The node's configuration, as far as it applies to builds.
     package struct Settings: Sendable {
-        /// The platforms that this node runs.
-        let platforms: [Platform]
+        /// The platforms that this node runs; in a build's copy, the cluster's default comes before them.
+        var platforms: [Platform]
         /// The operator's custom provenance fields.
         let provenanceFields: CustomProvenanceFields
         let frontends: FrontendRestrictions
@@ -36,7 +36,7 @@ package struct Coordinator: Sendable {
         }
     }
 
-    let settings: Settings
+    var settings: Settings
     let dialer: any PeerDialer
     var solver: SolverShell
     var fetcher: LayerFetcher

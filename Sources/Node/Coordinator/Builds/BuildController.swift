@@ -36,13 +36,15 @@ package final class BuildController: BuildBackend, NodeComponent {
     package var worker: WorkerDescription {
         var worker = description
         worker.devices = devices()
-        worker.platforms += scheduler.platforms.filter { !description.platforms.contains($0) }
+        worker.platforms = defaultPlatform.leading(
+            description.platforms + scheduler.platforms.filter { !description.platforms.contains($0) })
         return worker
     }
 
     package var shares: NodeShares { coordinator.shares }
 
     private let description: WorkerDescription
+    private let defaultPlatform: DefaultPlatform
     private let devices: @Sendable () -> [WorkerDescription.Device]
     private let cacheTTLs: @Sendable (CacheScope) -> [Duration]
     let coordinator: Coordinator
@@ -62,13 +64,15 @@ package final class BuildController: BuildBackend, NodeComponent {
     /// the failover of running builds; it is nil if that is disabled.
     package init(
         coordinator: Coordinator, scheduler: SchedulerShell, name: String, worker: WorkerDescription,
-        checkpointed: (stores: NodeStores, mounts: ClusterMounts)?, observer: any BuildObserver,
+        defaultPlatform: DefaultPlatform, checkpointed: (stores: NodeStores, mounts: ClusterMounts)?,
+        observer: any BuildObserver,
         usage: ScopeUsageCounters, jobs: TaskRegistry, cacheTTLs: @escaping @Sendable (CacheScope) -> [Duration],
         devices: @escaping @Sendable () -> [WorkerDescription.Device]
     ) {
         var described = worker
         described.dockerfileVersion = DockerfileBuild.version
         description = described
+        self.defaultPlatform = defaultPlatform
         self.coordinator = coordinator
         self.scheduler = scheduler
         self.name = name
@@ -106,7 +110,9 @@ package final class BuildController: BuildBackend, NodeComponent {
         _ = try SBOMScan.request(request.attributes)
         var limits = try BuildLimits(options: request.attributes)
         limits.scope = scopeLimits
+        await defaultPlatform.settle()
         var node = coordinator
+        node.settings.platforms = defaultPlatform.leading(node.settings.platforms)
         let id = BuildID("\(attempts.add(1, ordering: .relaxed).newValue) \(request.reference)")
         if request.isDryRun { node.solver = node.solver.forDryRun(of: id) }
         let charge: Charge

@@ -291,15 +291,6 @@ struct Export: Sendable {
         let mismatch = platforms.mismatch(
             requested: build.request.attributes["platform"] ?? standard, isMultiPlatform: result.isMultiPlatform)
         if let mismatch { build.progress.warn("verifying the result's platforms", mismatch) }
-        // Behind a load balancer, the image's architecture would depend on the node that the client reached.
-        if build.request.attributes["platform"] == nil, !build.request.exporters.isEmpty, let standard,
-            let peer = node.dialer.livePeers.first(where: { ($0.platforms.first ?? standard) != standard })
-        {
-            build.progress.warn(
-                "choosing the default platform",
-                "this node builds for \(standard) by default, but node \(peer.name) for \(peer.platforms[0]); pass "
-                    + "--platform, or start all nodes with the same first --platform")
-        }
     }
 
     private func session() throws -> any ClientSession {

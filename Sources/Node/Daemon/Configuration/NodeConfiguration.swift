@@ -251,6 +251,7 @@ package struct NodeConfiguration: Sendable {
         package var spareSlots: Int?
         package var labels: [String: String] = [:]
         package var platforms = [Platform.host]
+        package var defaultPlatform: Platform?
         package var entitlements: Set<Entitlement> = []
         package var runtimePath: String?
         package var forbidsNewPrivileges = false
@@ -286,6 +287,10 @@ package struct NodeConfiguration: Sendable {
                 help: "Run steps for this platform, in addition to those of detected emulators",
                 default: "the native platform"),
             Setting(
+                \.worker.defaultPlatform, .optional(.platform), .flag("default-platform"),
+                key: "cluster.default-platform", help: "Set the whole cluster's platform for builds that name none",
+                default: "the first platform of the cluster's first node"),
+            Setting(
                 \.worker.entitlements, .set(.entitlement), .flag("allow-insecure-entitlement"),
                 key: "insecure-entitlements",
                 help: "Allow an insecure entitlement: network.host, security.insecure or device"),
@@ -319,6 +324,11 @@ package struct NodeConfiguration: Sendable {
                 \.mounts.singleBranch, .cacheMountIDs, .flag("single-branch-cache-mount"),
                 key: "cluster.single-branch-cache-mounts",
                 help: "Let one step at a time use this cache mount in the whole cluster; a trailing * is a wildcard"),
+            Setting(
+                \.mounts.downloadCaches, .cacheMountIDs, .flag("download-cache-mount"),
+                key: "cluster.download-cache-mounts",
+                help:
+                    "Share this cache mount between any sources, as its tools ignore times; a trailing * is a wildcard"),
             Setting(
                 \.mounts.sharesRootScope, .boolean, .flag("share-root-cache-mounts"),
                 key: "cluster.share-root-cache-mounts",

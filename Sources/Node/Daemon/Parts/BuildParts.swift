@@ -23,7 +23,7 @@ struct BuildParts: Sendable {
     let controller: BuildController
     let history: ClusterHistory
 
-    init(_ base: ClusterParts, _ cache: CacheParts, _ sources: SourceParts, _ steps: StepParts) throws {
+    init(_ base: ClusterParts, _ cache: CacheParts, _ sources: SourceParts, _ steps: StepParts) async throws {
         let (settings, cluster, scopes) = (base.settings, base.cluster, base.settings.scopes)
         scheduler = SchedulerShell(executor: steps.executor, dialer: cluster, clock: cluster.clock)
         dispatcher = Dispatcher(
@@ -50,9 +50,13 @@ struct BuildParts: Sendable {
                 usage: base.counters.scopes, jobs: base.jobs),
             blobs: base.stores.blobs, disk: cache.disk, shares: steps.shares, logger: base.logger)
         shownBuilds = DashboardBuilds(url: settings.dashboardLink(advertising: base.peers.address), dialer: cluster)
+        let defaultPlatform: DefaultPlatform = try await DefaultPlatform(
+            own: settings.worker.platforms.first ?? .host, configured: settings.worker.defaultPlatform,
+            selfID: base.root.selfID, hasFormerMembers: !base.peers.remembered.isEmpty,
+            hasSeeds: !settings.cluster.join.isEmpty, maps: base.peers.maps)
         controller = BuildController(
             coordinator: coordinator, scheduler: scheduler, name: settings.name,
-            worker: settings.workerDescription(id: base.root.selfID),
+            worker: settings.workerDescription(id: base.root.selfID), defaultPlatform: defaultPlatform,
             checkpointed: settings.cluster.replicatesContexts ? (base.stores, steps.mounts) : nil,
             observer: shownBuilds, usage: base.counters.scopes, jobs: base.jobs,
             cacheTTLs: { scope in [settings.cacheTTL] + scopes.applying(to: scope).map(\.policy.cacheTTL) }

@@ -17,7 +17,7 @@ final class IndexStore: Sendable {
     /// The maps that read-only keys need; all others are encrypted like secrets.
     private static let publicMaps: Set = ["invalidations", "result-revocations", "revoked-identities", "mount-resets"]
     /// The maps that describe the nodes of one cluster, and are not stored.
-    private static let clusterMaps: Set = [DrainNotice.map, "mount-holders"]
+    private static let clusterMaps: Set = [DrainNotice.map, "mount-holders", "default-platform"]
 
     private struct State {
         var index = BucketIndex()
