@@ -9,6 +9,8 @@ final class MemoryImages: SavedImageBackend, SavedImageIndex, SavedBlobReader {
     let pushes = Mutex<[ImagePush]>([])
 
     var index: any SavedImageIndex { self }
+
+    func renew(_ image: SavedImage) {}
     var blobs: any SavedBlobReader { self }
 
     /// Saves an image of the repository `app`.

@@ -24,6 +24,13 @@ struct SavedImageTableTests {
         return table
     }
 
+    private static func evicting(_ pattern: String = "/") throws -> ScopePolicies {
+        var (policies, policy) = (ScopePolicies(), ScopePolicy())
+        policy.evictsSavedImages = true
+        policies.tables[try #require(ScopePattern(pattern))] = policy
+        return policies
+    }
+
     private static func tagged(
         _ table: SavedImageTable, for scope: String = "", _ policies: ScopePolicies = .init(), at now: Int64 = 0
     ) throws -> [SavedImage] {
@@ -107,7 +114,7 @@ struct SavedImageTableTests {
         ]
         let (table, next) = (Self.table(images), [try Self.image(6, 9, tag: "2")])
         func evicted(quota: Int64, at now: Int64) throws -> [Descriptor] {
-            try table.evictions(toSave: next, quota: quota, ScopePolicies(), at: now).map(\.image.root)
+            try table.evictions(toSave: next, quota: quota, Self.evicting(), at: now).map(\.image.root)
         }
         #expect(table.bytes(at: 0) == 600)
         #expect(try evicted(quota: 700, at: 0).isEmpty)
@@ -125,7 +132,7 @@ struct SavedImageTableTests {
         let images = try scopes.enumerated().map { try Self.image(UInt8($0), tag: "\($0)", scope: $1) }
         func evicted(by scope: String) throws -> [SavedImage] {
             let keys = try Self.table(images).evictions(
-                toSave: [Self.image(99, tag: "new", scope: scope)], quota: 800, ScopePolicies(), at: 3_600
+                toSave: [Self.image(99, tag: "new", scope: scope)], quota: 800, Self.evicting(), at: 3_600
             ).map(\.key)
             return images.filter { keys.contains(SavedImageEntry.Key($0)) }
         }
@@ -263,7 +270,31 @@ struct SavedImageTableTests {
         #expect(try save(in: "a", "a", "a", "a", "b") == [true, true, true, false, true])
     }
 
-    @Test func `the default quota follows the size of the cache`() {
-        #expect([200, 1 << 40].map(SavedImageSettings().quota(forCacheOf:)) == [50, 20 << 30])
+    @Test func `a tagged image stays until it expires, unless its own team has chosen eviction`() throws {
+        let images = try [Self.image(1), Self.image(2)] + (3...5).map { try Self.image($0, tag: "\($0)", scope: "a") }
+        let (table, next) = (Self.table(images), [try Self.image(6, tag: "2")])
+        func evicted(quota: Int64, _ policies: ScopePolicies) -> [Descriptor]? {
+            try? table.evictions(toSave: next, quota: quota, policies, at: 3_600).map(\.image.root)
+        }
+        #expect(evicted(quota: 500, ScopePolicies()) == [images[0].root])
+        #expect(evicted(quota: 400, ScopePolicies()) == nil)
+        #expect(evicted(quota: 400, try Self.evicting("b")) == nil)
+        #expect(Set(evicted(quota: 400, try Self.evicting("a")) ?? []) == [images[0].root, images[2].root])
+    }
+
+    @Test func `a renewal wins over a change of the holders, and loses to a removal`() throws {
+        let image = try Self.image(1)
+        var table = Self.table([image])
+        let saved = try #require(table.entries.first)
+        #expect(table.renewals(of: image, for: 100_000, at: 1_000).isEmpty)
+        #expect(table.renewals(of: image, for: 100_000, at: 100_000).isEmpty)
+        table.merge(table.renewals(of: image, for: 100_000, at: 50_000) + [saved.held(by: Self.nodes)])
+        #expect(try Self.tagged(table, at: 120_000).map(\.expires) == [150_000])
+        table.merge([saved.removed])
+        #expect(table.images(below: .root, at: 0).isEmpty)
+    }
+
+    @Test func `the default quota follows the members' total cache`() {
+        #expect([[200], [800, 800, 8]].map(SavedImageSettings().quota(forCaches:)) == [50, 201])
     }
 }

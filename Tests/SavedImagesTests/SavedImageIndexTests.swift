@@ -206,6 +206,20 @@ struct SavedImageIndexTests {
         }
     }
 
+    @Test func `a use renews an image at all nodes, and the quota counts all their disks`() async throws {
+        try await TestCluster.with(3) { cluster in
+            let (node, reader) = (cluster.nodes[0], cluster.nodes[2])
+            var image = try Self.image("manifest", at: node)
+            (image.expires, image.holders) = (UnixTime.seconds + 600, [node.selfID])
+            try await node.savedImages.store.index.publish([SavedImageEntry(image, stamp: 1, writer: node.selfID)])
+            await reader.savedImages.renew(try #require(try await Self.found(at: reader)))
+            for other in cluster.nodes {
+                #expect(try #require(try await Self.found(at: other)).expires > UnixTime.seconds + 6 * 86_400)
+            }
+            #expect(abs(node.savedImages.quota - node.status.disk.capacity * 3 / 8) < 1 << 20)
+        }
+    }
+
     @Test func `one node records the expiry of a tag`() async throws {
         let brief = { (settings: inout NodeConfiguration) in
             Self.repairSoon(&settings)

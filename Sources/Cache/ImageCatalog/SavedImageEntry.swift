@@ -40,7 +40,9 @@ package struct SavedImageEntry: Hashable, Sendable {
         self.writer = writer
         self.isRemoved = isRemoved
         self.generation = generation
-        let text = "\(Key(image).digest) \(stamp) \(writer) \(isRemoved) \(generation) \(image.holders.map(\.rawValue))"
+        let text: String =
+            "\(Key(image).digest) \(stamp) \(writer) \(isRemoved) \(image.expires) \(generation) "
+            + "\(image.holders.map(\.rawValue))"
         versionHash = Digest.of(text.utf8).bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) }
     }
 
@@ -56,6 +58,13 @@ package struct SavedImageEntry: Hashable, Sendable {
         return Self(image, stamp: stamp, writer: writer, isRemoved: isRemoved, generation: generation &+ 1)
     }
 
+    /// Returns the version that expires at a later time.
+    func renewed(until expires: Int64) -> Self {
+        var renewed: SavedImage = image
+        renewed.expires = expires
+        return Self(renewed, stamp: stamp, writer: writer, isRemoved: isRemoved, generation: generation)
+    }
+
     /// The tombstone of this save, which does not affect a later one.
     package var removed: Self {
         var image = image
@@ -66,10 +75,14 @@ package struct SavedImageEntry: Hashable, Sendable {
     }
 
     /// Orders all versions and saves totally, so that every node picks the same winner.
+    ///
+    /// A renewal wins over a concurrent change of the holders, which is repeated. So an expiry never moves back.
     package func supersedes(_ other: Self) -> Bool {
-        (stamp, writer, image.root.digest, isRemoved ? 1 : 0, generation, versionHash) > (
-            other.stamp, other.writer, other.image.root.digest, other.isRemoved ? 1 : 0, other.generation,
-            other.versionHash
+        guard save == other.save else { return save > other.save }
+        return (isRemoved ? 1 : 0, image.expires, generation, versionHash) > (
+            other.isRemoved ? 1 : 0, other.image.expires, other.generation, other.versionHash
         )
     }
+
+    private var save: (Int64, PeerID, Digest) { (stamp, writer, image.root.digest) }
 }

@@ -37,8 +37,8 @@ extension SavedImageTable {
     /// Returns the tombstones that make room for images of one scope.
     ///
     /// They come from the team that uses the most, or else from the scope's own or from untrusted ones; an untrusted scope evicts only those
-    /// of its team's untrusted scopes. Untagged images go first, and then the oldest. The newest image of a trusted
-    /// scope's repository stays. A scope
+    /// of its team's untrusted scopes. Images whose tag has moved go first. Then the oldest go, but only in scopes with
+    /// `evict-saved-images`, and the newest image of a trusted scope's repository stays. A scope
     /// with a quota gets the same share of the other limits, because further tags of an image cost no bytes. The
     /// images of untrusted scopes do not count against trusted ones, except toward the cluster's quota.
     ///
@@ -153,7 +153,12 @@ extension SavedImageTable {
             old.filter { $0.entry.image.tag != nil && isReplaced($0.image) },
             old.filter { $0.entry.image.tag == nil || !isReplaced($0.image) }
         )
-        return Dictionary(grouping: rest + replaced) { policies.owner(of: $0.image.scope).team }
+        let scopes: Set<CacheScope> = Set(rest.map(\.image.scope)).filter {
+            policies.applying(to: $0).contains(where: \.policy.evictsSavedImages)
+        }
+        return Dictionary(grouping: rest.filter { scopes.contains($0.image.scope) } + replaced) {
+            policies.owner(of: $0.image.scope).team
+        }
     }
 
     /// The images and distinct blobs of a scope and its descendants.
@@ -213,9 +218,9 @@ package enum SavedImageLimitError: Error, Hashable, CustomStringConvertible {
         case .quota(let scope, let limit, let excess):
             "cannot save the image: it would exceed the quota of \(ByteSize.formatExact(limit)) for saved images"
                 + (scope.isRoot ? "" : " of scope \(scope)")
-                + " by \((excess + 1_023) / 1_024) KiB, and images from the last hour or the newest of a repository are not "
-                + "evicted; remove images with "
-                + "`peerbuild image rm`, or raise \(scope.isRoot ? "--saved-image-quota" : "its saved-image-quota")"
+                + " by \((excess + 1_023) / 1_024) KiB, and no image may be evicted yet; remove images with "
+                + "`peerbuild image rm`, raise \(scope.isRoot ? "--saved-image-quota" : "its saved-image-quota"), or "
+                + "set evict-saved-images for the scope"
         case .untrusted(let scope, let limit):
             "cannot save the image: it would exceed the quota of \(ByteSize.formatExact(limit)) for saved images of "
                 + "\(DiskOwner(scope, isUntrusted: true)), or their number; remove images with `peerbuild image rm`, "

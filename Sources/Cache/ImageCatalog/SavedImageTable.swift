@@ -81,6 +81,16 @@ package struct SavedImageTable: Sendable {
             .filter { keys.contains(SavedImageEntry.Key($0.image)) }.map(\.entry.removed)
     }
 
+    /// Returns the versions that keep an image, under all its tags, for `lifetime` seconds from now.
+    ///
+    /// It returns none that gain less than a sixteenth of that or a minute, so that most pulls write nothing.
+    package func renewals(of image: SavedImage, for lifetime: Int64, at now: Int64) -> [SavedImageEntry] {
+        (repositories[image.repository] ?? [:]).values.filter {
+            $0.isLive(at: now) && $0.image.scope == image.scope && $0.image.root.digest == image.root.digest
+                && now + lifetime - $0.image.expires >= max(60, lifetime / 16)
+        }.map { $0.renewed(until: now + lifetime) }
+    }
+
     // MARK: Queries
 
     /// Returns the images of a repository that a scope may read: those of the nearest scope first, then the newest.

@@ -15,6 +15,8 @@ package struct MemberMetadata: Hashable, Sendable {
     package var slots: UInt16
     /// The capabilities that decide which steps it can run.
     package var capabilities: NodeCapabilities = []
+    /// The size to which its cache may grow.
+    package var cacheMebibytes: UInt32 = 0
 
     package init(
         name: String, address: PeerAddress, alternatives: [PeerAddress] = [], platforms: [String] = [],
@@ -47,6 +49,7 @@ package struct MemberMetadata: Hashable, Sendable {
         for alternative in alternatives { writer.append(alternative) }
         writer.append(slots)
         writer.append(capabilities.rawValue)
+        writer.append(cacheMebibytes)
         writer.append(text: version)
         writer.appendVarint(platforms.count)
         for platform in platforms { writer.append(text: platform) }
@@ -67,6 +70,7 @@ package struct MemberMetadata: Hashable, Sendable {
         }
         slots = try reader.read()
         capabilities = NodeCapabilities(rawValue: try reader.read())
+        cacheMebibytes = try reader.read()
         version = try reader.readText("version", limit: Self.versionBytesMax)
         platforms = []
         for _ in 0..<(try reader.readVarint("platforms", limit: Self.platformsMax)) {

@@ -8,6 +8,8 @@ package struct ScopePolicy: Sendable, Hashable {
     package var sharesSecretResults = false
     /// Whether descendants may read the scope's saved images.
     package var sharesSavedImages = false
+    /// Whether a full quota may remove tagged images of the scope and its descendants before they expire.
+    package var evictsSavedImages: Bool = false
     package var egress = EgressRules()
     /// Whether the scope's builds may use the node's AWS credentials and registry client certificates.
     package var usesNodeCredentials = false
@@ -40,6 +42,7 @@ package struct ScopePolicy: Sendable, Hashable {
         var rest: ScopePolicy = self
         rest.sharesSecretResults = false
         rest.sharesSavedImages = false
+        rest.evictsSavedImages = false
         rest.usesNodeCredentials = false
         rest.isAssignedElsewhere = false
         if rest.isUntrusted == false { rest.isUntrusted = nil }

@@ -85,7 +85,7 @@ package final class Node: Sendable {
         let stored = try CacheParts(base)
         let sources = try SourceParts(base, stored)
         let steps = try StepParts(base, stored, sources)
-        let own = try BuildParts(base, stored, sources, steps)
+        let own = try await BuildParts(base, stored, sources, steps)
 
         let (stores, peers, cluster, jobs) = (base.stores, base.peers, base.cluster, base.jobs)
         let (snapshots, digests, counters) = (stores.snapshots, peers.digests, base.counters)
@@ -107,7 +107,8 @@ package final class Node: Sendable {
         let status = NodeStatus(
             settings: settings, stores: stores, peers: peers, builds: builds, executor: executor,
             steps: steps.containers,
-            health: steps.health, disk: disk, cacheSize: cacheSize, counters: counters, drain: drain,
+            health: steps.health, disk: disk, savedImages: sources.savedImages, cacheSize: cacheSize,
+            counters: counters, drain: drain,
             bucket: bucketService)
         let dashboard = DashboardService(
             node: status, builds: own.shownBuilds, dialer: cluster, shares: steps.shares, jobs: jobs)

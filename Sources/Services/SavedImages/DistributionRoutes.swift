@@ -104,6 +104,7 @@ package struct DistributionRoutes: Sendable {
     private func content(
         _ blob: Descriptor, of image: SavedImage, isManifest: Bool, _ request: HTTPServerRequest
     ) async throws -> HTTPServerResponse {
+        if isManifest { await index.renew(image) }
         let tag = "\"\(blob.digest)\""
         var response = Self.response(
             .omitted(blob.size), type: isManifest ? blob.mediaType : "application/octet-stream")

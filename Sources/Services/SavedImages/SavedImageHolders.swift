@@ -30,7 +30,7 @@ actor SavedImageHolders {
     private let blobs: ContentStore
     private let fetcher: LayerFetcher
     private let disk: GarbageCollector
-    /// The most bytes that this node holds; the default quota of a node with a larger disk is higher.
+    /// The most bytes that this node holds; the default quota also counts the other members' disks.
     private let bytesMax: Int64
     private let repairDelay: Duration
     private let logger: Logger

@@ -4,6 +4,7 @@ package import Cluster
 package import ClusterCache
 package import ClusterModel
 internal import ContentStore
+internal import Gossip
 internal import ImageCatalog
 package import Interfaces
 package import Logging
@@ -38,7 +39,9 @@ package final class SavedImageService: NodeComponent {
     private static let holderPollInterval: Duration = .milliseconds(50)
 
     package let settings: SavedImageSettings
-    private let quota: Int64
+    /// The size to which this node's cache may grow.
+    private let capacity: Int64
+    private let cluster: any ClusterMembership
     private let scopes: ScopePolicies
     let store: SavedImageStore
     private let holders: SavedImageHolders
@@ -65,12 +68,18 @@ package final class SavedImageService: NodeComponent {
         bucket = fetcher.bucket
         blobs = stores.blobs
         selfID = cluster.selfID
-        quota = settings.quota(forCacheOf: disk.capacity)
+        self.cluster = cluster
+        capacity = disk.capacity
         store = try SavedImageStore(maps: maps, selfID: selfID, blobs: stores.blobs, logger: logger)
         restartDeadline = Mutex(store.table.entries.isEmpty ? nil : .now + Self.restartTimeout)
         holders = SavedImageHolders(
             store: store, cluster: cluster, blobs: stores.blobs, fetcher: fetcher, disk: disk,
-            bytesMax: settings.quota == nil ? quota : .max, repairDelay: settings.repairDelay, logger: logger)
+            bytesMax: settings.quota == nil ? capacity / 2 : .max, repairDelay: settings.repairDelay, logger: logger)
+    }
+
+    /// The most bytes of distinct blobs in the whole cluster.
+    package var quota: Int64 {
+        settings.quota(forCaches: [capacity] + cluster.livePeers.map { Int64($0.metadata.cacheMebibytes) << 20 })
     }
 
     package func register(in services: inout PeerServiceRegistry) {
@@ -311,6 +320,21 @@ extension SavedImageService: SavedImageIndex {
         }
     }
 
+    package func renew(_ image: SavedImage) async {
+        let now: Int64 = UnixTime.seconds
+        let ttl: Int64 = ttl(in: image.scope)
+        // Unlike `lifetime`, this reads only the image's repository.
+        guard !store.table.renewals(of: image, for: ttl, at: now).isEmpty else { return }
+        let renewed: [SavedImageEntry] = await store.index.update { table in
+            table.renewals(of: image, for: table.lifetime(in: image.scope, ttl: ttl, quota: quota, scopes), at: now)
+        }
+        guard !renewed.isEmpty else { return }
+        // A pull does not wait for nodes that are down, which get the entries later.
+        _ = try? await withTimeout(Self.listTimeout, clock: cluster.clock) { [store] in
+            try await store.index.publish(renewed, alsoAt: image.holders)
+        }
+    }
+
     package func remove(_ images: [SavedImage]) async throws {
         do {
             try await store.index.publish(store.table.tombstones(for: images, at: UnixTime.seconds))
@@ -384,7 +408,7 @@ extension SavedImageService: SavedImageWriter {
             warnings.append("the cluster has saved too many images, so this one expires after \(kept / 3_600) hours")
         }
         if evicted > 0 {
-            warnings.append("the quota for saved images is full, so this save has removed \(evicted) of the oldest")
+            warnings.append("the quota for saved images is full, so this save has removed \(evicted) older images")
         }
         do {
             try await store.index.publish(entries, alsoAt: images.flatMap(\.holders))

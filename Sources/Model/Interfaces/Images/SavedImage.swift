@@ -85,6 +85,9 @@ package protocol SavedImageIndex: Sendable {
     /// Returns the images of a scope and of its descendants, newest first; this node's if too few nodes respond.
     func images(below scope: CacheScope) async -> [SavedImage]
 
+    /// Restarts the time to live of an image that somebody uses.
+    func renew(_ image: SavedImage) async
+
     /// Removes images, each with its tag, on all nodes.
     func remove(_ images: [SavedImage]) async throws
 }

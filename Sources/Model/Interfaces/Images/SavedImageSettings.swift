@@ -7,15 +7,19 @@ package struct SavedImageSettings: Hashable, Sendable {
     package var registryNames: [String] = []
     /// The time for which an image is kept.
     package var ttl = Duration.seconds(7 * 86_400)
-    /// The most bytes of distinct blobs in the cluster's saved images; zero refuses every save, nil follows the disk.
+    /// The most bytes of distinct blobs in the cluster's saved images; zero refuses every save, nil follows the disks.
     package var quota: Int64?
     /// The time for which a holder may be absent or draining before it is replaced, which allows for a restart.
     package var repairDelay = Duration.seconds(60)
 
     package init() {}
 
-    /// Returns the quota at a node whose cache may have `capacity` bytes; one node may have to hold all images.
-    package func quota(forCacheOf capacity: Int64) -> Int64 { quota ?? min(20 << 30, capacity / 4) }
+    /// Returns the quota of a cluster whose members' caches may have these sizes.
+    ///
+    /// By default, the two copies of all images take at most a quarter of the total.
+    package func quota(forCaches capacities: [Int64]) -> Int64 {
+        quota ?? capacities.reduce(0, +) / (capacities.count > 1 ? 8 : 4)
+    }
 
     /// Whether a registry host, with its port if it has one, is the cluster's own.
     package func isOwn(host: String) -> Bool {

@@ -14,6 +14,7 @@ internal import GoFormats
 internal import Gossip
 internal import Interfaces
 internal import OCI
+internal import SavedImages
 internal import Snapshots
 internal import SwiftProtobuf
 internal import Synchronization
@@ -31,6 +32,7 @@ struct NodeStatus: Sendable {
     let steps: ContainerExecutor
     let health: RuntimeHealth
     let disk: GarbageCollector
+    let savedImages: SavedImageService
     let cacheSize: CacheSize
     let counters: RuntimeCounters
     let drain: DrainTracker
@@ -154,7 +156,7 @@ struct NodeStatus: Sendable {
             }
         }
         let bytes = disk.byteLimits(of: scope)
-        return (isUntrusted, settings.limits(of: scope, disk: bytes, cacheBytes: disk.capacity) + limits)
+        return (isUntrusted, settings.limits(of: scope, disk: bytes, savedImageQuota: savedImages.quota) + limits)
     }
 
     func gossip(for viewer: BuildViewer) async -> GossipView {

@@ -5,6 +5,8 @@ internal import ClusterCache
 internal import ClusterKeys
 internal import ClusterModel
 internal import Execution
+internal import Files
+internal import GarbageCollection
 internal import Gossip
 internal import Logging
 internal import Login
@@ -141,6 +143,8 @@ struct PeerNetwork: Sendable {
             slots: UInt16(clamping: settings.worker.slots))
         metadata.capabilities = settings.configuredCapabilities.union(
             LocalCapabilities.detect(CDIDeviceCache(settings.devices)))
+        let total: Int64 = FileSystem.space(at: settings.root)?.total ?? 0
+        metadata.cacheMebibytes = UInt32(clamping: settings.disk.capacity(on: total, share: total) >> 20)
         return metadata
     }
 

@@ -151,6 +151,9 @@ extension NodeConfiguration {
             help: "Time after which the scope's saved images expire, if shorter than the node's",
             default: "the node's; 72h if untrusted"),
         Setting(
+            \.evictsSavedImages, .boolean, .file, key: "evict-saved-images",
+            help: "Let a full quota remove the oldest tagged images of the scope and its descendants"),
+        Setting(
             \.sharesSecretResults, .boolean, .file, key: "share-secret-results",
             help: "Let child scopes read what derives from a secret, an SSH agent or a private source"),
         Setting(

@@ -9,7 +9,7 @@ extension NodeConfiguration {
     ///
     /// A limit on one build appears once, with its strictest value. Any other key appears for each scope that sets it,
     /// because it holds for that scope's builds together. `disk` has the limits that the node enforces now.
-    func limits(of scope: CacheScope, disk: [DiskOwner: Int64], cacheBytes: Int64) -> [LimitView] {
+    func limits(of scope: CacheScope, disk: [DiskOwner: Int64], savedImageQuota quota: Int64) -> [LimitView] {
         let (limits, tables) = (ScopeLimits(of: scope, in: scopes), scopes.applying(to: scope))
         func shortest(_ durations: [Duration?]) -> Duration? {
             durations.compactMap(\.self).filter { $0 > .zero }.min()
@@ -43,7 +43,6 @@ extension NodeConfiguration {
                 return (scope, policy)
             }
         }
-        let quota = savedImages.quota(forCacheOf: cacheBytes)
         setBudgets(\.slots, [limits.slots, limits.untrustedSlots].flatMap { $0.map { ($0.key, $0.value) } })
         setBudgets(\.bytesMax, disk.map { ($0.key.scope, $0.value) })
         let images = scopes.limits(of: scope, \.savedImageQuota, within: quota)

@@ -72,7 +72,7 @@ extension NodeConfiguration {
         Setting(
             \.savedImages.quota, .optional(.size()), .flag("saved-image-quota"), key: "saved-images.quota",
             help: "Total size of the cluster's saved images, of which two nodes keep a copy each; 0 refuses saves",
-            default: "a quarter of the cache, at most 20GiB"),
+            default: "an eighth of the members' total cache; a quarter on one node"),
     ]
     static let bucketSettings: [NodeSetting] = [
         Setting(

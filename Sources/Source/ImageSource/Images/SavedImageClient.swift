@@ -84,6 +84,7 @@ package final class SavedImageClient: Sendable {
         guard let image = candidates.first(where: \.isPublic) ?? candidates.first,
             let root = image.blobs.first(where: isRoot)
         else { throw ImageError.notSaved(reference.description) }
+        await services.images.renew(image)
         return SavedImageBlobs(name: reference.description, root: root, image: image, reader: services.reader)
     }
 
