@@ -59,7 +59,7 @@ extension EndToEnd {
                 let output: String = "type=image,push=true,delta=true,name=\(sandbox.registry.host)/new:1"
                 try await node.mustBuild(
                     try sandbox.workspace.context("FROM scratch\nCOPY Dockerfile /\n"), base: sandbox.cluster.base,
-                    ["--platform", "linux/amd64,linux/arm64", "-o", output])
+                    ["--platform", "linux/amd64,linux/arm64", "--cache-to", "type=inline", "-o", output])
                 try await eventually("the record has the warning") {
                     try await node.command(["history", "ls", "--format", "json"]).output.contains(#""warnings":1"#)
                 }
