@@ -35,7 +35,7 @@ package struct StepAttempts: Hashable, Sendable {
     /// The failures that were retried in this placement.
     private var retried: [Failure] = []
     /// The first reason for another start since the last one; nil if none is known here.
-    private var cause: StepStart.Cause?
+    package private(set) var cause: StepStart.Cause?
 
     /// Continues after `count` starts.
     package init(count: Int = 0) { self.count = count }

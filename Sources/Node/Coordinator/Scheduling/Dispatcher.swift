@@ -361,7 +361,7 @@ package final class Dispatcher: Sendable {
             measured: { [runs = work.runs] run in
                 runs.add(run)
                 broadcaster.updateReport { $0.usage = run.adding($0.usage) }
-            })
+            }, interrupted: { [starts = work.starts] in starts.interrupted(by: $0) })
     }
 }
 

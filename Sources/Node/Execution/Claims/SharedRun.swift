@@ -77,7 +77,8 @@ final class SharedRun: Sendable {
                 }) { $0.progress(status) }
             },
             attemptBegan: { [self] start in broadcast({ $0.attempts.append(start) }) { $0.attemptBegan(start) } },
-            measured: { [self] usage in broadcast({ _ in }) { $0.measured(usage) } })
+            measured: { [self] usage in broadcast({ _ in }) { $0.measured(usage) } },
+            interrupted: { [self] cause in broadcast({ _ in }) { $0.interrupted(cause) } })
     }
 
     private func broadcast(_ update: (inout State) -> Void, _ body: (StepRequest.Observer) -> Void) {

@@ -227,6 +227,7 @@ package struct Executor: Sendable {
         // Pins the inputs and outputs until the outcome is known, also while GC frees space for another attempt.
         let held = LayerPins(layers)
         defer { held.release() }
+        defer { if let cause = execution.starts.pendingCause { observer.interrupted(cause) } }
         return try await TransferStats.$current.withValue(stats) {
             try await runner.supervise(execution, observer) {
                 do {

@@ -110,19 +110,23 @@ package struct StepRequest: Sendable {
         var attemptBegan: @Sendable (StepStart) -> Void
         /// Called after each run of the step's container, before the outcome.
         var measured: @Sendable (StepUsage) -> Void
+        /// Called before the outcome, if the node has begun another start and has not got as far as the process.
+        var interrupted: @Sendable (StepStart.Cause) -> Void
 
         package init(
             started: @escaping @Sendable () -> Void,
             log: @escaping @Sendable (_ stream: Int, _ bytes: [UInt8]) -> Void,
             progress: @escaping OperationContext.Progress,
             attemptBegan: @escaping @Sendable (StepStart) -> Void = { _ in },
-            measured: @escaping @Sendable (StepUsage) -> Void = { _ in }
+            measured: @escaping @Sendable (StepUsage) -> Void = { _ in },
+            interrupted: @escaping @Sendable (StepStart.Cause) -> Void = { _ in }
         ) {
             self.started = started
             self.log = log
             self.progress = progress
             self.attemptBegan = attemptBegan
             self.measured = measured
+            self.interrupted = interrupted
         }
     }
 
@@ -163,6 +167,8 @@ package final class StepStarts: Sendable {
     var writes: [MountWrite] { state.withLock(\.writes) }
 
     package func interrupted(by cause: StepStart.Cause) { state.withLock { $0.attempts.interrupted(by: cause) } }
+
+    var pendingCause: StepStart.Cause? { state.withLock(\.attempts.cause) }
 
     var runsAlone: Bool { state.withLock(\.attempts.runsAlone) }
 

@@ -287,7 +287,8 @@ final class StepEventQueue: Sendable {
             },
             progress: { [self] status in add(.with { $0.progress = PeerMessage.progress(status) }) },
             attemptBegan: { [self] start in add(.with { $0.attemptBegan = PeerMessage.start(start) }) },
-            measured: { [self] usage in add(.with { $0.usage = PeerMessage.usage(usage) }) })
+            measured: { [self] usage in add(.with { $0.usage = PeerMessage.usage(usage) }) },
+            interrupted: { [self] cause in add(.with { $0.interrupted = cause.rawValue }) })
     }
 
     func add(_ event: Event) {

@@ -78,6 +78,7 @@ package final class RemoteExecution: NodeComponent {
                 case .log(let log): observer.log(Int(log.stream), [UInt8](log.bytes))
                 case .progress(let progress): observer.progress(PeerMessage.progress(progress))
                 case .attemptBegan(let attempt): observer.attemptBegan(PeerMessage.start(attempt))
+                case .interrupted(let cause): observer.interrupted(StepStart.Cause(rawValue: cause) ?? .nodeFault)
                 case .usage(let usage): observer.measured(PeerMessage.usage(usage))
                 case .finished(let finished):
                     return .finished(

@@ -1498,6 +1498,15 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     set {event = .mountsAt(newValue)}
   }
 
+  /// The `StepStart.Cause` for which this node has tried to start the step again, without getting that far.
+  package var interrupted: String {
+    get {
+      if case .interrupted(let v)? = event {return v}
+      return String()
+    }
+    set {event = .interrupted(newValue)}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Event: Equatable, Sendable {
@@ -1522,6 +1531,8 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     case missingWrites(Peerbuild_Peer_V1_ExecuteRequest.Mounts)
     /// The step has not started, because only the named node has the writes to its cache mounts.
     case mountsAt(UInt64)
+    /// The `StepStart.Cause` for which this node has tried to start the step again, without getting that far.
+    case interrupted(String)
 
   }
 
@@ -5549,7 +5560,7 @@ nonisolated extension Peerbuild_Peer_V1_Prefetch: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteEvent"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}joined\0\u{3}not_running\0\u{3}attempt_began\0\u{3}requeued_for\0\u{1}rejected\0\u{1}usage\0\u{3}missing_writes\0\u{3}mounts_at\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}joined\0\u{3}not_running\0\u{3}attempt_began\0\u{3}requeued_for\0\u{1}rejected\0\u{1}usage\0\u{3}missing_writes\0\u{3}mounts_at\0\u{1}interrupted\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5704,6 +5715,14 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
           self.event = .mountsAt(v)
         }
       }()
+      case 15: try {
+        var v: String?
+        try decoder.decodeSingularStringField(value: &v)
+        if let v = v {
+          if self.event != nil {try decoder.handleConflictingOneOf()}
+          self.event = .interrupted(v)
+        }
+      }()
       default: break
       }
     }
@@ -5770,6 +5789,10 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
     case .mountsAt?: try {
       guard case .mountsAt(let v)? = self.event else { preconditionFailure() }
       try visitor.visitSingularFixed64Field(value: v, fieldNumber: 14)
+    }()
+    case .interrupted?: try {
+      guard case .interrupted(let v)? = self.event else { preconditionFailure() }
+      try visitor.visitSingularStringField(value: v, fieldNumber: 15)
     }()
     case nil: break
     }
