@@ -77,7 +77,7 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 let foreign = ["--platform", "linux/s390x"]
                 // This machine has run alone before the cluster existed.
-                let earlier = try TestNode("b", in: workspace, more: foreign)
+                let earlier = try TestNode("b", in: workspace, keyFile: nil, more: foreign)
                 try await earlier.start()
                 _ = try await earlier.stop()
                 let cluster = try await TestCluster.start(["a"], in: workspace, more: ["--platform", "linux/riscv64"])

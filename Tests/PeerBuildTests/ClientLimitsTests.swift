@@ -24,7 +24,8 @@ struct ClientLimitsTests {
             slots = 1
             """
         return try LoadedConfiguration(toml: toml).configuration.limits(
-            of: #require(CacheScope(scope)), disk: [DiskOwner(.root, isUntrusted: true): 1 << 30], cacheBytes: 32 << 30
+            of: #require(CacheScope(scope)), disk: [DiskOwner(.root, isUntrusted: true): 1 << 30],
+            savedImageQuota: 8 << 30
         )
         .filter { keys.contains($0.key) }.map { "\($0.key)=\($0.values.joined()) \($0.scope)" }.sorted()
     }

@@ -93,8 +93,8 @@ struct BranchStateFile: Sendable {
     private var sourcesPath: String { "\(root)/\(Self.sourcesPrefix)\(name)" }
 
     func readSources() -> SourceHistory? {
-        try? SourceHistory(
-            decoding: FileDescriptor.open(sourcesPath, O_RDONLY).readAll(bytesMax: 16 << 20, name: sourcesPath))
+        let bytes: [UInt8]? = try? FileDescriptor.open(sourcesPath, O_RDONLY).readAll(bytesMax: 16 << 20, name: name)
+        return bytes.flatMap { try? SourceHistory(decoding: $0) }
     }
 
     /// Writes the sources in place; a crash meanwhile drops the directory, because its step has not ended yet.

@@ -111,7 +111,7 @@ final class RepeatRun {
             try await finish(begin(.push), in: round)
             victim.send(SIGCONT)
             try await eventually("the former coordinator's attempt ends", within: 120) {
-                try await sandbox.registry.digest(of: "app") != pushed || victim.status().builds.isEmpty
+                try await victim.status().builds.isEmpty || sandbox.registry.digest(of: "app") != pushed
             }
             relays[victim.name]?.send(SIGCONT)
         }
