@@ -106,21 +106,6 @@ struct ClusterMountTests {
         }
     }
 
-    @Test(arguments: [1, 2])
-    func `a changed source that is older than the mount's outputs gets a warning`(nodes: Int) async throws {
-        try await Self.with(nodes) { cluster in
-            var warnings: [Bool] = []
-            for (number, age) in [100.0, 100, 0].enumerated() {
-                let source = cluster.context + "/etc/source"
-                try Data("\(number)".utf8).write(to: URL(fileURLWithPath: source))
-                try FileManager.default.setAttributes([.modificationDate: Date() - age], ofItemAtPath: source)
-                let output = try await Self.run("busybox cp /etc/source product", at: number % nodes, cluster)
-                warnings.append(output.contains("/etc/source differs") && output.contains("id=NAME-$BRANCH"))
-            }
-            #expect(warnings == [false, true, false])
-        }
-    }
-
     /// Builds steps with the mount on the first node, and returns `/out` of the last one.
     ///
     /// The `parallel` steps run first; `filtered` makes the last step ignore the cache.

@@ -14,16 +14,19 @@ final class RepeatRun {
             var hasArrived = false
             /// Whether the next step that waits runs out of memory.
             var exhaustsMemory = false
+            /// Whether the step that holds memory beside it waits.
+            var holdsNeighbour = false
         }
 
         let state = Mutex(State())
 
         func answer(_ request: LoopbackHTTPServer.Request) -> LoopbackHTTPServer.Response {
             state.withLock { state in
+                if request.target == "/neighbour", state.holdsNeighbour { return .init(404) }
                 guard state.held.map({ "/\($0)" }) == request.target else { return .init(200, body: Array("go".utf8)) }
                 state.hasArrived = true
                 guard state.exhaustsMemory else { return .init(404) }
-                state = State()
+                state.held = nil
                 return .init(200, body: Array("memory".utf8))
             }
         }
@@ -87,6 +90,7 @@ final class RepeatRun {
             waitsForRegistry ? build.isAtRegistry : gate.state.withLock(\.hasArrived)
         }
         let victim = try await victim(of: round.fault, build)
+        let neighbour = round.fault == .memory ? try await holdMemory(on: victim) : nil
         let other = try begin(generator.pick([.download, .bake]))
         try await Task.sleep(for: .milliseconds(generator.number(0...400)))
 
@@ -96,7 +100,9 @@ final class RepeatRun {
         case .freezeRunner: try await victim.freeze(for: .milliseconds(generator.number(1_000...4_000)))
         case .memory:
             gate.state.withLock { $0.exhaustsMemory = true }
-            try await eventually("the step is told to exhaust its memory") { gate.state.withLock { $0.held == nil } }
+            try await eventually("the step is killed", state: { build.command.errors }) {
+                build.command.errors.contains("OOM-killed")
+            }
         case .eviction: break
         case .lateCoordinator:
             relays[victim.name]?.send(SIGSTOP)
@@ -106,6 +112,7 @@ final class RepeatRun {
         if victim.process?.isRunning == false { try await victim.start() }
         gate.state.withLock { $0 = Gate.State() }
         for started in [build, other] { try await finish(started, in: round) }
+        _ = try await neighbour?.end()
 
         if round.fault == .lateCoordinator {
             try await finish(begin(.push), in: round)
@@ -126,6 +133,19 @@ final class RepeatRun {
         return try RepeatedBuild(kind, id: counts.builds, gate: server.host, in: sandbox)
     }
 
+    /// Starts a step that holds a third of a node's memory, so that an OOM-killed one gets a second start.
+    private func holdMemory(on node: TestNode) async throws -> Command {
+        gate.state.withLock { $0.holdsNeighbour = true }
+        let context = try sandbox.workspace.context(
+            """
+            FROM \(sandbox.base)
+            RUN dd if=/dev/zero bs=110M count=1 | { head -c 1 >/dev/null; echo begun; \\
+                until wget -qO- http://\(server.host)/neighbour 2>&-; do sleep 0.05; done; echo \(counts.builds); }
+            """)
+        let constraint = "PEERBUILD_CONSTRAINT=org.mobyproject.buildkit.worker.hostname=\(node.name)"
+        return try await sandbox.begin("exec docker buildx build --build-arg \(constraint) .", in: context)
+    }
+
     private func finish(_ build: RepeatedBuild, in round: RepeatRound) async throws {
         if let violation = try await build.violation() {
             violations.append("\(round): build \(build.id), a \(build.kind): \(violation)")
@@ -138,7 +158,7 @@ final class RepeatRun {
     private func victim(of fault: RepeatRound.Fault, _ build: RepeatedBuild) async throws -> TestNode {
         try await eventually("the node of build \(build.id) is known") { () -> TestNode? in
             for node in sandbox.cluster.nodes {
-                guard [.killRunner, .stopRunner, .freezeRunner].contains(fault) else {
+                guard [.killRunner, .stopRunner, .freezeRunner, .memory].contains(fault) else {
                     if try await !node.status().builds.isEmpty { return node }
                     continue
                 }

@@ -19,7 +19,7 @@ struct RepeatedBuild {
         let run = "RUN --mount=type=cache,target=/m run=$(cat /proc/sys/kernel/random/uuid);"
         let wait =
             "until order=$(wget -qO- http://\(gate)/\(id) 2>&-); do sleep 0.05; done; "
-            + "[ $order != memory ] || exec dd if=/dev/zero of=/dev/null bs=600M count=1"
+            + "[ $order != memory ] || exec dd if=/dev/zero of=/dev/null bs=220M count=1"
         let (arguments, dockerfile): (String, String)
         var files = ["commit": "\(id)"]
         switch kind {
