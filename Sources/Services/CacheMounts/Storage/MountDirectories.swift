@@ -79,9 +79,7 @@ package final class MountDirectories: MountStorage {
             guard record.hasDirectory || record.snapshot != nil else { continue }
             write(record, of: id, keepsDirectory: record.hasDirectory)
             found.append((id, record))
-            guard record.hasDirectory else { continue }
-            let sources: SourceHistory? = stateFile(of: id).readSources() ?? record.layer.map(snapshots.sources(in:))
-            state.withLock { $0.sources[id] = sources }
+            if record.hasDirectory { loadSources(of: id, snapshot: record.layer) }
         }
         let kept = Set(found.map { "\($0.0)" })
         for name in names where !kept.contains(BranchStateFile.branchName(name)) { FileTree.remove("\(root)/\(name)") }
@@ -261,6 +259,12 @@ package final class MountDirectories: MountStorage {
     }
 
     // MARK: Sources
+
+    private func loadSources(of id: BranchID, snapshot layer: Digest?) {
+        var sources: SourceHistory? = stateFile(of: id).readSources()
+        if sources == nil, let layer { sources = snapshots.sources(in: layer) }
+        state.withLock { [sources] in $0.sources[id] = sources }
+    }
 
     package func admit(_ step: SourceHistory.Entrant, to id: BranchID, isForced: Bool) -> SourceHistory.Conflict? {
         state.withLock { state in
