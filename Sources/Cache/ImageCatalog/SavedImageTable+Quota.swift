@@ -218,9 +218,9 @@ package enum SavedImageLimitError: Error, Hashable, CustomStringConvertible {
         case .quota(let scope, let limit, let excess):
             "cannot save the image: it would exceed the quota of \(ByteSize.formatExact(limit)) for saved images"
                 + (scope.isRoot ? "" : " of scope \(scope)")
-                + " by \((excess + 1_023) / 1_024) KiB, and no image may be evicted yet; remove images with "
-                + "`peerbuild image rm`, raise \(scope.isRoot ? "--saved-image-quota" : "its saved-image-quota"), or "
-                + "set evict-saved-images for the scope"
+                + " by \((excess + 1_023) / 1_024) KiB; remove images with `peerbuild image rm`, or raise "
+                + "\(scope.isRoot ? "--saved-image-quota" : "its saved-image-quota"). A save removes tagged images only "
+                + "with evict-saved-images, and never those of the last hour or the newest of a repository"
         case .untrusted(let scope, let limit):
             "cannot save the image: it would exceed the quota of \(ByteSize.formatExact(limit)) for saved images of "
                 + "\(DiskOwner(scope, isUntrusted: true)), or their number; remove images with `peerbuild image rm`, "

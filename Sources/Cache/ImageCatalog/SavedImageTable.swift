@@ -83,11 +83,11 @@ package struct SavedImageTable: Sendable {
 
     /// Returns the versions that keep an image, under all its tags, for `lifetime` seconds from now.
     ///
-    /// It returns none that gain less than a sixteenth of that or a minute, so that most pulls write nothing.
+    /// It returns none that gain less than a sixteenth of that, so that most pulls write nothing.
     package func renewals(of image: SavedImage, for lifetime: Int64, at now: Int64) -> [SavedImageEntry] {
         (repositories[image.repository] ?? [:]).values.filter {
             $0.isLive(at: now) && $0.image.scope == image.scope && $0.image.root.digest == image.root.digest
-                && now + lifetime - $0.image.expires >= max(60, lifetime / 16)
+                && now + lifetime - $0.image.expires >= max(1, lifetime / 16)
         }.map { $0.renewed(until: now + lifetime) }
     }
 
