@@ -113,6 +113,19 @@ extension EndToEnd {
             }
         }
 
+        @Test func `root does not use an account key that another account has created`() async throws {
+            try await withWorkspace { workspace in
+                let script = """
+                    mount -t tmpfs tmpfs /var/lib && umask 77 && "$0" keygen >/var/lib/peerbuild-account.key &&
+                    chown 4321 /var/lib/peerbuild-account.key &&
+                    exec "$0" node --root "$1/root" --addr "unix://$1/node.sock" --bind 127.0.0.1:0 --join 127.0.0.1:1
+                    """
+                let result = try await workspace.run(
+                    ["unshare", "--mount", "sh", "-c", script, try TestNode.binary(), workspace.path])
+                #expect(result.status != 0 && result.errors.contains("belongs to another account"), "\(result)")
+            }
+        }
+
         @Test func `without a key file, only the nodes of the same account join`() async throws {
             try await withWorkspace { workspace in
                 let a = try TestNode("a", in: workspace, keyFile: nil)

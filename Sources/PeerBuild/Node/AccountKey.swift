@@ -19,15 +19,18 @@ enum AccountKey {
         try? FileManager.default.createDirectory(
             at: URL(fileURLWithPath: path).deletingLastPathComponent(), withIntermediateDirectories: true,
             attributes: [.posixPermissions: 0o700])
+        var cause: String = "it belongs to another account"
         do {
-            return try ClusterKeyRing.loadOrCreate(file: path).primary
-        } catch SodiumError.file(_, _, _, let reason) {
-            let problem: String = "this account's cluster key \(path) cannot be used (\(reason))"
-            guard configuration.cluster.join.isEmpty else {
-                throw CommandError("--join: \(problem); give the nodes a --cluster-key-file")
-            }
-            logger.info("\(problem), so no other node can join; a cluster needs --cluster-key-file")
-            return nil
+            let key: ClusterKey = try ClusterKeyRing.loadOrCreate(file: path).primary
+            // Root can read a file that another account has put there first.
+            var status: stat = stat()
+            if lstat(path, &status) == 0, status.st_uid == geteuid() { return key }
+        } catch SodiumError.file(_, _, _, let reason) { cause = reason }
+        let problem: String = "this account's cluster key \(path) cannot be used (\(cause))"
+        guard configuration.cluster.join.isEmpty else {
+            throw CommandError("--join: \(problem); give the nodes a --cluster-key-file")
         }
+        logger.info("\(problem), so no other node can join; a cluster needs --cluster-key-file")
+        return nil
     }
 }
