@@ -79,6 +79,7 @@ struct LeaveCommand: AsyncParsableCommand {
         try await options.local.withNode { [drain] connection in
             Terminal.printError(try await drain.run("", over: connection).text)
             _ = try await connection.call("leave") { try await $0.cluster.leave(.init(), options: $1) }
+            Terminal.printError("the node has left its cluster, and stops")
         }
     }
 }
