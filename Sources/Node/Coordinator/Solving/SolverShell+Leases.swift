@@ -71,6 +71,8 @@ extension SolverShell {
     func releaseLeases(of build: BuildID, at holders: Set<PeerID>) async {
         let buildOwner = BuildTraceContext(build: build.rawValue, spans: nil).build
         _ = records.lease(layers: [], to: "", releasing: [buildOwner])
+        // A lookup also leases records that the build has not used in the end.
+        let holders: Set<PeerID> = holders.union(records.takeQueriedPeers(of: buildOwner))
         guard !holders.isEmpty else { return }
         let (needed, done) = (neededLayers, Promise<Void>())
         // A job, because the task of a cancelled build can make no calls.

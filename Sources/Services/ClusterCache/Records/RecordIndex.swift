@@ -28,6 +28,8 @@ package final class RecordIndex: RecordProvider {
     package var meters: MetricCounters { counters.meters }
     private let logger: Logger
     private let leases = Mutex(LeaseTable())
+    /// By build, the peers that its lookups have asked, and the end of the last lease there.
+    private let queried: Mutex<[String: (peers: Set<PeerID>, until: MonotonicInstant)]> = Mutex([:])
     private let uses = Mutex(UseThrottle())
     /// The invalidations.
     ///
@@ -344,7 +346,22 @@ package final class RecordIndex: RecordProvider {
         return await request(search, at: peer)
     }
 
+    package func takeQueriedPeers(of owner: String) -> Set<PeerID> {
+        queried.withLock { $0.removeValue(forKey: owner)?.peers ?? [] }
+    }
+
+    private func noteQuery(at peer: PeerID) {
+        guard let owner = BuildTraceContext.current?.build, !owner.isEmpty else { return }
+        let now: MonotonicInstant = Self.now
+        queried.withLock { builds in
+            // The builds of other coordinators are never taken.
+            if builds[owner] == nil { builds = builds.filter { $0.value.until > now } }
+            builds[owner] = ((builds[owner]?.peers ?? []).union([peer]), now + Self.leaseTTL)
+        }
+    }
+
     private func request(_ search: Search, at peer: PeerID) async -> FoundRecord? {
+        noteQuery(at: peer)
         do {
             let steps = await search.lookahead?.steps() ?? KeyLookahead()
             var found = try await PeerClient(dialer: dialer)

@@ -26,8 +26,12 @@ package protocol RecordProvider: Sendable {
 
     func retain(_ layers: [Digest], for owner: String)
     func lease(layers: [Digest], to owner: String, releasing released: [String]) -> [Digest]
+    /// Returns and forgets the peers at which the lookups of a build may still have leases.
+    func takeQueriedPeers(of owner: String) -> Set<PeerID>
 }
 
 extension RecordProvider {
+    package func takeQueriedPeers(of owner: String) -> Set<PeerID> { [] }
+
     package var bucket: (any CacheBucket)? { nil }
 }
