@@ -36,11 +36,17 @@ import Testing
         #expect(builds.finished("tool", with: Self.run(2)) == ["base": .respond, "app": .respond, "tool": .respond])
     }
 
-    @Test func `a build that keeps the earlier run fails`() {
+    @Test func `if a repeat gets the earlier run again, the others follow it, but not for ever`() {
         var builds: LinkedBuilds = Self.bake
         _ = builds.remove("tool")
         _ = builds.finished("app", with: Self.run(2))
-        let verdicts: [LinkedBuilds.Verdict?] = (0..<4).map { _ in builds.finished("base", with: Self.run(1))["base"] }
-        #expect(verdicts == [.runAgain, .runAgain, .runAgain, .fail])
+        #expect(builds.finished("base", with: Self.run(1)) == ["base": .runAgain])
+        #expect(builds.finished("base", with: Self.run(1)) == ["app": .runAgain])
+        var agreeing: LinkedBuilds = builds
+        #expect(agreeing.finished("app", with: Self.run(1)) == ["base": .respond, "app": .respond])
+        let verdicts: [[String: LinkedBuilds.Verdict]] = (0..<5).map {
+            $0 % 2 == 0 ? builds.finished("app", with: Self.run(2)) : builds.finished("base", with: Self.run(1))
+        }
+        #expect(verdicts.last == ["base": .fail] && !verdicts.dropLast().contains { $0.values.contains(.fail) })
     }
 }

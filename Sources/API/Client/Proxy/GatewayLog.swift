@@ -41,6 +41,22 @@ struct GatewayLog {
 
     var isEmpty: Bool { calls.isEmpty }
 
+    /// Requests that evaluate the results which the build has got from linked ones.
+    var inputEvaluations: [[UInt8]] {
+        get throws {
+            let solves: [Moby_Buildkit_V1_Frontend_SolveRequest] = try calls.filter { $0.method == "Solve" }
+                .map { try Moby_Buildkit_V1_Frontend_SolveRequest(serializedBytes: $0.request) }
+            return try solves.flatMap(\.frontendInputs.values).filter { $0.resultVertex != nil }.map { definition in
+                try Moby_Buildkit_V1_Frontend_SolveRequest.with {
+                    $0.definition = definition
+                    $0.evaluate = true
+                    $0.allowResultReturn = true
+                    $0.allowResultArrayRef = true
+                }.serializedBytes()
+            }
+        }
+    }
+
     /// Logs a call that has succeeded, and returns the response for the client.
     mutating func record(_ method: String, _ request: [UInt8], _ response: [UInt8]) throws -> [UInt8] {
         var (request, response, results) = (request, response, [String]())

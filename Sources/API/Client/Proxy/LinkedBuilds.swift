@@ -3,7 +3,7 @@ internal import Interfaces
 /// Decides when the linked targets of a bake get their responses; it does no I/O.
 ///
 /// They get them together. Until then the client keeps their sessions open, from which another node can read their contexts.
-/// If a step has run again meanwhile, the builds that have exported its earlier run are repeated.
+/// If a step has run again meanwhile, the builds that have exported another run than the current one are repeated.
 struct LinkedBuilds {
     /// The vertices that connect a build with others.
     struct Links {
@@ -18,12 +18,16 @@ struct LinkedBuilds {
         /// Nil while it runs.
         var runs: [UsedRun]?
         var repeats: Int = 0
+        /// The value of `rounds` at its last repeat.
+        var round: Int = 0
     }
 
     /// One repeat is enough, unless another step runs again meanwhile.
     private static let repeatsMax: Int = 3
 
     private var members: [String: Member] = [:]
+    /// The number of times that builds were repeated.
+    private var rounds: Int = 0
 
     mutating func update(_ build: String, links: Links) { members[build, default: Member()].links = links }
 
@@ -46,7 +50,9 @@ struct LinkedBuilds {
             rest.subtract(group)
             guard group.allSatisfy({ members[$0]?.runs != nil }) else { continue }
             let outdated: [String] = group.count > 1 ? outdated(in: group) : []
+            if !outdated.isEmpty { rounds += 1 }
             for build in outdated {
+                members[build]?.round = rounds
                 verdicts[build] = members[build]?.repeats == Self.repeatsMax ? .fail : .runAgain
                 members[build]?.repeats += 1
                 members[build]?.runs = nil
@@ -75,16 +81,22 @@ struct LinkedBuilds {
         return group
     }
 
-    /// Returns the builds that have an earlier run of a step about which two builds disagree.
+    /// Returns the builds that lack the current run of a step about which two builds disagree.
     ///
-    /// Only the runs of the same result can disagree, because a cache hit by content has those of another build.
+    /// That is the run that the last repeat has got, or else the latest one: when the holder of a lost result returns,
+    /// the cluster keeps the earlier run. Only the runs of the same result can disagree, because a cache hit by content
+    /// has those of another build.
     private func outdated(in group: [String]) -> [String] {
-        let all: [UsedRun] = group.flatMap { members[$0]?.runs ?? [] }
-        var newest: [UInt64: UInt64] = [:]
-        for runs in Dictionary(grouping: all, by: { [$0.result, $0.step] }).values
-        where runs.contains(where: { $0.id != runs[0].id }) {
-            for run in runs { newest[run.step] = max(newest[run.step] ?? 0, run.id) }
+        let all: [(round: Int, run: UsedRun)] = group.compactMap { members[$0] }.flatMap { member in
+            (member.runs ?? []).map { (member.round, $0) }
         }
-        return group.filter { members[$0]?.runs?.contains { $0.id < newest[$0.step] ?? 0 } == true }
+        var current: [UInt64: (round: Int, id: UInt64)] = [:]
+        for uses in Dictionary(grouping: all, by: { [$0.run.result, $0.run.step] }).values
+        where uses.contains(where: { $0.run.id != uses[0].run.id }) {
+            for (round, run) in uses where (round, run.id) > current[run.step] ?? (0, 0) {
+                current[run.step] = (round, run.id)
+            }
+        }
+        return group.filter { members[$0]?.runs?.contains { $0.id != current[$0.step]?.id ?? $0.id } == true }
     }
 }

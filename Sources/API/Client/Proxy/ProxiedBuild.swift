@@ -203,6 +203,10 @@ actor ProxiedBuild {
         let headers = metadata([ClientBuild.buildIDKey: .string(reference)], in: attempt)
         log.beginReplay()
         do {
+            // Otherwise a cache hit would skip them, and keep the run that has caused this repeat.
+            for request in repeats > 0 ? try log.inputEvaluations : [] {
+                _ = try await attempt.unary(Bridge.Solve.descriptor, headers, request)
+            }
             for call in log.calls {
                 let method = MethodDescriptor(service: Bridge.Solve.descriptor.service, method: call.method)
                 try await log.verify(

@@ -31,8 +31,7 @@ extension Build {
             scope.storageKey(digest).bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) }
         }
         for vertex in usedRuns.withLock({ $0.inputs.union(own) }) {
-            let view: Solver.View? = await node.solver.lineage(of: vertex, for: id).last { $0.vertex.digest == vertex }
-            let known: [Lineage.Run] = (view?.result ?? view?.lazyResult)?.lineage.runs ?? []
+            let known: [Lineage.Run] = await node.solver.runs(of: vertex, for: id)
             let result: UInt64 = hash(vertex)
             let runs: [UsedRun] = known.filter { $0.id > Lineage.Run.remote }.map {
                 UsedRun(result: result, step: hash($0.key.digest), id: UInt64(clamping: $0.id))
@@ -47,5 +46,15 @@ extension Build {
         guard !runs.isEmpty else { return [:] }
         let newest: [UsedRun] = Array(runs.sorted { $0.id > $1.id }.prefix(Self.usedRunsMax))
         return [UsedRun.responseKey: newest.map(\.text).joined(separator: ",")]
+    }
+}
+
+extension SolverShell {
+    /// Returns the runs in a vertex's result, or those that the cache hits which have skipped it stand on.
+    fileprivate func runs(of vertex: Digest, for build: BuildID) -> [Lineage.Run] {
+        let views: [Solver.View] = lineage(of: vertex, for: build)
+        let own: Solver.View? = views.last { $0.vertex.digest == vertex }
+        if let result = own?.result ?? own?.lazyResult { return result.lineage.runs }
+        return views.flatMap { (($0.result ?? $0.lazyResult)?.lineage ?? solver.assumedRun(of: $0.id)).runs }
     }
 }

@@ -25,8 +25,8 @@ struct RepeatRound: Hashable, CustomStringConvertible {
         var random: SplitMix64
 
         /// Without a count, it returns each round once.
-        mutating func rounds(count: Int?) -> [RepeatRound] {
-            var deck = weights.flatMap {
+        mutating func rounds(count: Int?, of kind: RepeatedBuild.Kind?) -> [RepeatRound] {
+            var deck = weights.filter { $0.0 == kind ?? $0.0 }.flatMap {
                 Array(repeating: RepeatRound(build: $0, fault: $1), count: count == nil ? 1 : $2)
             }
             if let count { return (0..<count).map { _ in pick(deck) } }

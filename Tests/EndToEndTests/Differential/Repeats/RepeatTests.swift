@@ -15,7 +15,8 @@ struct RepeatTests {
         let settings = TestSettings(environment: environment, scenario: "repeats")
         let seed = try settings.count("SEED") ?? environment["PEERBUILD_TEST_SEED"].flatMap { Int($0) } ?? 1
         var generator = RepeatRound.Generator(random: SplitMix64(seed: UInt64(seed)))
-        let rounds = generator.rounds(count: try settings.count("ROUNDS"))
+        let rounds = generator.rounds(
+            count: try settings.count("ROUNDS"), of: try settings.value("BUILD", RepeatedBuild.Kind.init))
         try await ProxySandbox.with(["a", "b", "c"], more: RepeatRun.nodeFlags) { sandbox in
             let run = try await RepeatRun(sandbox, generator: generator)
             var played = 0

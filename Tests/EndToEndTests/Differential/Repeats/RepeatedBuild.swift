@@ -3,7 +3,7 @@ internal import RegistryFixtures
 
 /// A build of stock buildx whose result shows whether it mixes several runs of a step.
 struct RepeatedBuild {
-    enum Kind { case download, bake, output, push }
+    enum Kind: String { case download, bake, output, push }
 
     let kind: Kind
     let id: Int
@@ -94,7 +94,8 @@ struct RepeatedBuild {
         case .bake:
             let paths = ["base/base", "app/base", "app/package"].map { "../out-\(id)/" + $0 }
             let texts = try paths.map { try workspace.text(of: context + "/" + $0) }
-            return try Set(texts).count > 1 ? "the targets have different runs: \(texts)" : incomplete(paths[0])
+            guard Set(texts).count > 1 else { return try incomplete(paths[0]) }
+            return "the targets have different runs: \(texts)\n\(result.errors)"
         case .output:
             let names = try FileManager.default.contentsOfDirectory(atPath: context + "/out")
             return names.contains("commit") && !names.contains("out") ? nil : "the output has \(names.sorted())"
