@@ -131,11 +131,12 @@ let package = Package(
         target("OCI", in: "Sources/Model", ["COpenSSL", "GoFormats"], settings: core),
         target("PathPatterns", in: "Sources/Model", ["GoFormats"], settings: core),
         target("SourcePolicies", in: "Sources/Model", ["GoFormats", "LLB", protobuf]),
+        target("TextFiles", in: "Sources/Model", ["GoFormats"]),
 
         // Encrypted connections between nodes.
         target("ClusterKeys", in: "Sources/Transport", ["ClusterModel"], settings: core),
         target("ReplicatedState", in: "Sources/Transport", ["ClusterModel", "OCI"], settings: core),
-        target("Sodium", in: "Sources/Transport", ["ClusterKeys", "ClusterModel", "CSodium"]),
+        target("Sodium", in: "Sources/Transport", ["ClusterKeys", "ClusterModel", "CSodium", "GoFormats"]),
         target(
             "Wire", in: "Sources/Transport",
             [
@@ -166,7 +167,7 @@ let package = Package(
         target("ImageDiff", in: "Sources/Storage", ["Archive", "Files", "OCI", "Registry", "Transfer"]),
         target(
             "Registry", in: "Sources/Storage",
-            ["ClusterModel", "GoFormats", "HTTP", "Interfaces", "IPAddresses", "OCI", logging]),
+            ["ClusterModel", "GoFormats", "HTTP", "Interfaces", "IPAddresses", "OCI", "TextFiles", logging]),
         target(
             "Snapshots", in: "Sources/Storage",
             ["Archive", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
@@ -210,7 +211,7 @@ let package = Package(
             "RemoteCache", in: "Sources/Cache",
             [
                 "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
-                "Interfaces", "LLB", "OCI", "Registry", "Solver", "Tasks",
+                "Interfaces", "LLB", "OCI", "Registry", "Solver", "Tasks", "TextFiles",
             ]),
 
         // Services that the nodes share.
@@ -265,7 +266,7 @@ let package = Package(
             "Login", in: "Sources/Services",
             [
                 "Authorization", "Cluster", "ClusterKeys", "ClusterModel", "GoFormats", "Gossip", "HTTP", "HTTPServing",
-                "Interfaces", "OCI", "Signatures", "Sodium", "Tasks", logging, protobuf,
+                "Interfaces", "OCI", "Signatures", "Sodium", "Tasks", "TextFiles", logging, protobuf,
             ]),
         target(
             "SavedImages", in: "Sources/Services",
@@ -282,7 +283,8 @@ let package = Package(
                 "ClusterCache", "ClusterModel", "ContentStore", "Contexts", "DashboardModel", "DockerfileFrontend",
                 "Execution", "Exporters", "Files", "GitSource", "GoFormats", "Gossip", "ImageSource", "Interfaces",
                 "LLB", "OCI", "PathPatterns", "Processes", "Provenance", "Registry", "RemoteCache", "Scheduler",
-                "Snapshots", "Solver", "SourcePolicies", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
+                "Snapshots", "Solver", "SourcePolicies", "Tasks", "Telemetry", "TextFiles", "Transfer", "Worker",
+                logging, protobuf,
             ]),
         target(
             "Daemon", in: "Sources/Node",
@@ -308,7 +310,7 @@ let package = Package(
             "Client", in: "Sources/API",
             [
                 "FileSync", "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "Registry", "Tasks",
-                "Telemetry", grpcCore, grpcProtobuf, protobuf,
+                "Telemetry", "TextFiles", grpcCore, grpcProtobuf, protobuf,
             ]),
         target(
             "ControlAPI", in: "Sources/API",
@@ -324,8 +326,8 @@ let package = Package(
         target(
             "GRPCTransport", in: "Sources/API",
             [
-                "Admission", "Authorization", "ClusterModel", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "HTTP",
-                "IPAddresses", "Sockets", "Tasks", deque, grpcCore,
+                "Admission", "Authorization", "ClusterModel", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "GoFormats",
+                "HTTP", "IPAddresses", "Sockets", "Tasks", "TextFiles", deque, grpcCore,
             ]),
         target("Protos", in: "Sources/API", ["Interfaces", "LLB", grpcCore, grpcProtobuf, protobuf]),
         target("TraceExport", in: "Sources/API", ["GRPCTransport", "HTTP", "Tasks", "Telemetry", grpcCore, logging]),
@@ -335,11 +337,11 @@ let package = Package(
             name: "PeerBuild",
             dependencies: [
                 "Admission", "Authorization", "Bucket", "CCommit", "CCompatibility", "Client", "ClusterModel",
-                "ControlAPI", "COpenSSL", "Daemon", "Dashboard",
-                "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection",
-                "GoFormats", "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "OCI",
-                "Processes", "Protos", "Provenance", "Registry", "Rootless", "Sockets", "Sodium", "Tasks", "Telemetry",
-                "TOMLKit", "TraceExport", "Worker", argumentParser, grpcCore, logging, protobuf,
+                "ControlAPI", "COpenSSL", "Daemon", "Dashboard", "DockerfileFrontend", "Execution", "Exporters",
+                "Files", "GarbageCollection", "GoFormats", "GRPCTransport", "History", "HTTP", "HTTPServing",
+                "ImageDiff", "Interfaces", "LLB", "OCI", "Processes", "Protos", "Provenance", "Registry", "Rootless",
+                "Sockets", "Sodium", "Tasks", "Telemetry", "TextFiles", "TOMLKit", "TraceExport", "Worker",
+                argumentParser, grpcCore, logging, protobuf,
             ],
             swiftSettings: own, linkerSettings: [staticRuntime]),
 

@@ -4,6 +4,7 @@ internal import COpenSSL
 internal import Client
 internal import Foundation
 internal import Glibc
+internal import GoFormats
 internal import Interfaces
 internal import Processes
 
@@ -167,3 +168,4 @@ extension APIAddressError: UserFacing {
     var isUsage: Bool { true }
 }
 extension DockerConfigError: UserFacing {}
+extension TextFileError: UserFacing {}

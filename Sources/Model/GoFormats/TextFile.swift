@@ -16,11 +16,19 @@ package enum TextFile {
         if let mark = content.firstRange(of: byteOrderMark) { throw error(.byteOrderMark, at: mark.lowerBound) }
         return String(decoding: content, as: UTF8.self)
     }
+
+    /// Returns the lines of `text(of:named:)`, which may end with LF, CRLF or CR; the last one may be empty.
+    package static func lines(of bytes: [UInt8], named name: String) throws(TextFileError) -> [Substring] {
+        try text(of: bytes, named: name).split(omittingEmptySubsequences: false) {
+            $0 == "\n" || $0 == "\r\n" || $0 == "\r"
+        }
+    }
 }
 
-/// A file that is not UTF-8 text.
+/// A file that cannot be read as UTF-8 text.
 package struct TextFileError: Error, Hashable, CustomStringConvertible {
     package enum Cause: Hashable, Sendable {
+        case unreadable(reason: String)
         case utf16
         case nul
         /// A byte order mark after the start of the file.
@@ -29,12 +37,19 @@ package struct TextFileError: Error, Hashable, CustomStringConvertible {
 
     package let file: String
     /// Counted from 1.
-    package let line: Int
+    package let line: Int?
     package let cause: Cause
+
+    package init(file: String, line: Int?, cause: Cause) {
+        self.file = file
+        self.line = line
+        self.cause = cause
+    }
 
     package var description: String {
         let text: String =
             switch cause {
+            case .unreadable(let reason): "cannot be read (\(reason)); check the path and its permissions"
             case .utf16: "the file is UTF-16, as Windows PowerShell writes it with `>`; save it as UTF-8"
             case .nul:
                 "the line has a NUL byte, as in the UTF-16 that Windows PowerShell appends with `>>`; write the line "
@@ -43,6 +58,6 @@ package struct TextFileError: Error, Hashable, CustomStringConvertible {
                 "the line has a byte order mark (U+FEFF), as where two files were joined; delete that invisible "
                     + "character, and save the file as UTF-8"
             }
-        return "\(file):\(line): \(text)"
+        return "\(file)\(line.map { ":\($0)" } ?? ""): \(text)"
     }
 }

@@ -1,9 +1,11 @@
 internal import ArgumentParser
 internal import Client
 internal import Foundation
+internal import GoFormats
 internal import LLB
 internal import OCI
 internal import SwiftProtobuf
+internal import TextFiles
 
 /// `buildctl build`.
 struct BuildctlBuild: AsyncParsableCommand {
@@ -35,6 +37,8 @@ struct BuildctlBuild: AsyncParsableCommand {
     @Option(help: "Write the result's metadata to this file as JSON") var metadataFile = ""
     @Option(help: "Write the build's reference to this file") var refFile = ""
     @Option(help: "Ignored; the node authenticates with registries") var registryAuthTlscontext: [String] = []
+    /// buildctl ignores these, such as an empty variable in quotes, or the dot of `docker build`.
+    @Argument(help: .private) var ignored: [String] = []
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
@@ -151,13 +155,20 @@ extension BuildPlan {
 
     /// Unlike buildctl, this rejects unknown fields, because a misspelled rule would allow what it should deny.
     private mutating func addSourcePolicy(at path: String) throws(CommandError) {
-        guard let data = FileManager.default.contents(atPath: path) else {
-            throw CommandError("--source-policy-file \(path) cannot be read")
-        }
+        let text: String
+        do { text = try TextFile.read(path) } catch { throw CommandError("--source-policy-file \(error)") }
         do {
-            request.replacements = try Moby_Buildkit_V1_Sourcepolicy_Policy(jsonUTF8Bytes: [UInt8](data)).rules
+            request.replacements = try Moby_Buildkit_V1_Sourcepolicy_Policy(jsonString: text).rules
+        } catch JSONDecodingError.unrecognizedEnumValue {
+            throw CommandError(
+                "--source-policy-file \(path) has an unknown constant; an action is ALLOW, DENY or CONVERT, a match type "
+                    + "WILDCARD, EXACT or REGEX, and a condition EQUAL, NOTEQUAL or MATCHES")
+        } catch JSONDecodingError.unknownField(let name) {
+            throw CommandError(
+                "--source-policy-file \(path): \(name) is not a field of a source policy; correct or remove it")
         } catch {
-            throw CommandError("--source-policy-file \(path) is not a source policy: \(error)")
+            throw CommandError(
+                "--source-policy-file \(path) is not a source policy in JSON (\(error)); check its syntax")
         }
     }
 }

@@ -49,7 +49,7 @@ struct KeysCommand: AsyncParsableCommand {
                 throw ValidationError("\(file) cannot be read")
             }
             let data = try handle.read(upToCount: bytesMax) ?? Data()
-            let lines = String(decoding: data, as: UTF8.self).split(whereSeparator: \.isNewline).map {
+            let lines = try TextFile.lines(of: Array(data), named: file).map {
                 $0.trimmingCharacters(in: .whitespaces)
             }.filter { !$0.isEmpty && !$0.hasPrefix("#") }
             guard lines.count == 1 else {

@@ -7,6 +7,7 @@ internal import GRPCTransport
 internal import GoFormats
 internal import HTTP
 internal import Interfaces
+internal import TextFiles
 
 /// `peerbuild login`.
 struct LoginCommand: AsyncParsableCommand {
@@ -221,9 +222,8 @@ struct TokenFlags: ParsableArguments {
     }
 
     static func read(_ path: String) throws -> String {
-        guard let data = try? FileHandle(forReadingAtPath: path)?.readToEnd() else {
-            throw CommandError("\(path) is empty or cannot be read; check the path and its permissions")
-        }
-        return String(decoding: data, as: UTF8.self)
+        let text: String = try TextFile.read(path)
+        guard !text.isEmpty else { throw CommandError("\(path) is empty; check what has written it") }
+        return text
     }
 }

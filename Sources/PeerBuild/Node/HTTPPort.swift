@@ -51,10 +51,9 @@ struct HTTPPort {
     private static func access(_ files: APITLS) throws -> HTTPServer.Access {
         guard let authority = files.authority else { return .everybody }
         func text(_ path: String, _ option: String) throws -> String {
-            guard let data = FileManager.default.contents(atPath: path) else {
-                throw ConfigurationError(problems: ["\(option): \"\(path)\" cannot be read"])
+            do { return try PEMFile.read(path) } catch {
+                throw ConfigurationError(problems: ["\(option): \(error.reason)"])
             }
-            return String(decoding: data, as: UTF8.self)
         }
         return .certified(
             authority: try text(authority, "--tlscacert"), certificate: try text(files.certificate, "--tlscert"),

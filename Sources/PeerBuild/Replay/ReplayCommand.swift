@@ -122,9 +122,6 @@ struct ReplayCommand: AsyncParsableCommand {
 
     private func hosts() throws -> [String: RegistryHostConfiguration] {
         guard let file = options.config else { return [:] }
-        guard let text = try? String(contentsOfFile: file, encoding: .utf8) else {
-            throw CommandError("--config \(file) cannot be read")
-        }
-        return try ConfigurationFile.parse(text, path: file).registries
+        return try ConfigurationFile.read(file).registries
     }
 }

@@ -5,6 +5,7 @@ internal import GoFormats
 internal import HTTP
 internal import Logging
 internal import Tasks
+internal import TextFiles
 
 /// Finds and caches the signing keys of OIDC issuers.
 ///
@@ -124,9 +125,6 @@ package actor IssuerKeys {
 
     /// Reads a file at each use, because Kubernetes replaces tokens.
     static func read(_ path: String) throws -> [UInt8] {
-        guard let data = FileManager.default.contents(atPath: path) else {
-            throw LoginError.unavailable("\(path) cannot be read")
-        }
-        return Array(data)
+        do { return Array(try TextFile.read(path).utf8) } catch { throw LoginError.unavailable(error.description) }
     }
 }

@@ -1,6 +1,8 @@
 internal import Foundation
+internal import GoFormats
 internal import HTTP
 internal import Synchronization
+internal import TextFiles
 
 /// Sends the requests of one repository access, and turns connection failures into `RegistryError`.
 final class HTTPTransport: Sendable {
@@ -81,11 +83,9 @@ final class HTTPTransport: Sendable {
         var secure = request
         secure.trust.isInsecure = settings.insecure
         for path in settings.ca {
-            guard let file = FileManager.default.contents(atPath: path) else {
-                throw RegistryError(
-                    .tls, subject: subject, host: endpoint.host, detail: "cannot read its ca file \(path)")
+            do { secure.trust.authorities += Array((try TextFile.read(path) + "\n").utf8) } catch {
+                throw RegistryError(.tls, subject: subject, host: endpoint.host, detail: "its ca file \(error)")
             }
-            secure.trust.authorities += [UInt8](file) + [UInt8(ascii: "\n")]
         }
         var variants = settings.keyPairs.map { pair in
             var variant = secure

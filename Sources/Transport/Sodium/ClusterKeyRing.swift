@@ -1,4 +1,5 @@
 package import ClusterKeys
+internal import GoFormats
 
 /// The ring of real keys.
 package typealias ClusterKeyRing = KeyRing<ClusterKey>
@@ -28,9 +29,8 @@ extension KeyRing where Key == ClusterKey {
     package init(file path: String) throws {
         let content = try SecretFile.read(path, bytesMax: Self.fileBytesMax)
         var keys: [ClusterKey] = []
-        let lines = content.split(separator: UInt8(ascii: "\n"), omittingEmptySubsequences: false)
-        for (index, line) in lines.enumerated() {
-            let text = String(decoding: line.filter { $0 > 32 }, as: UTF8.self)
+        for (index, line) in try TextFile.lines(of: content, named: path).enumerated() {
+            let text: String = line.filter { !$0.isWhitespace }
             guard !text.isEmpty, !text.hasPrefix("#") else { continue }
             keys.append(try ClusterKey(base64: text, place: "\(path), line \(index + 1)"))
         }

@@ -1,6 +1,7 @@
 internal import Foundation
 internal import GoFormats
 internal import Tasks
+internal import TextFiles
 
 /// The Docker CLI's registry credentials: `config.json` with `auths`, `credHelpers` and `credsStore`.
 package struct DockerConfig: Sendable, Hashable {
@@ -19,6 +20,12 @@ package struct DockerConfig: Sendable, Hashable {
     private static let tokenUser = "<token>"
     private static let variable = "DOCKER_AUTH_CONFIG"
     private static let hubHosts: Set<String> = ["docker.io", "index.docker.io", "registry-1.docker.io"]
+    /// Docker's other registries, which accept the login of Docker Hub.
+    private static let hubBackedHosts: Set<String> = ["dhi.io", "registry.scout.docker.com"]
+    private static let defaultEngine: String = "unix:///var/run/docker.sock"
+    private static let proxyFields: [String: String] = [
+        "HTTP_PROXY": "httpProxy", "HTTPS_PROXY": "httpsProxy", "NO_PROXY": "noProxy", "FTP_PROXY": "ftpProxy",
+    ]
     private static let hubKey = "https://index.docker.io/v1/"
 
     /// The credentials of `DOCKER_AUTH_CONFIG`, which have precedence over helpers and the file.
@@ -27,6 +34,10 @@ package struct DockerConfig: Sendable, Hashable {
     private var registryTokens: [String: String] = [:]
     private var helpers: [String: String] = [:]
     private var store: String?
+    /// The variables of `proxies`, by the address of a Docker engine or `default`.
+    private var allProxies: [String: [String: String]] = [:]
+    /// The proxy variables that a build gets as arguments, such as `HTTP_PROXY`.
+    package private(set) var proxies: [String: String] = [:]
 
     /// Creates a configuration without credentials.
     package init() {}
@@ -38,11 +49,12 @@ package struct DockerConfig: Sendable, Hashable {
         func variable(_ name: String) -> String? { environment[name].flatMap { $0.isEmpty ? nil : $0 } }
         let home = variable("HOME") ?? getpwuid(getuid()).map { String(cString: $0.pointee.pw_dir) } ?? ""
         let path = (variable("DOCKER_CONFIG") ?? home + "/.docker") + "/config.json"
-        if let data = FileManager.default.contents(atPath: path) {
-            do { try read(Array(data), path: path) } catch { warn("\(error); correct the file to use its credentials") }
-        } else if access(path, F_OK) == 0 || errno == EACCES {
-            warn("\(path) cannot be read; make it a file that user \(getuid()) may read")
+        do {
+            try read(Array((try TextFile.readIfPresent(path) ?? "").utf8), path: path)
+        } catch {
+            warn("\(error)" + (error is DockerConfigError ? "; correct the file to use its credentials" : ""))
         }
+        proxies = allProxies[variable("DOCKER_HOST") ?? Self.defaultEngine] ?? allProxies["default"] ?? [:]
         do { overrides = try Self.overrides(in: variable(Self.variable) ?? "") } catch {
             warn("\(error); the variable is ignored")
         }
@@ -54,6 +66,9 @@ package struct DockerConfig: Sendable, Hashable {
         let file = try Self.firstObject(in: json, path: path)
         store = file.text("credsStore")
         for helper in file.field("credHelpers")?.members ?? [] { helpers[helper.name] = helper.value.string }
+        for entry in file.field("proxies")?.members ?? [] {
+            allProxies[entry.name] = Self.proxyFields.compactMapValues { entry.value.text($0) }
+        }
         var failure: DockerConfigError?
         for entry in file.field("auths")?.members ?? [] {
             let host = Self.host(of: entry.name)
@@ -132,7 +147,8 @@ package struct DockerConfig: Sendable, Hashable {
         if let helper, !helper.isEmpty, let credentials = try await Self.runHelper(helper, server) {
             return credentials
         }
-        return auths[name]
+        guard auths[name] == nil, Self.hubBackedHosts.contains(name) else { return auths[name] }
+        return try? await credentials(forHost: "docker.io")
     }
 
     /// The bearer token that is configured for a registry host (`registrytoken`), if any.

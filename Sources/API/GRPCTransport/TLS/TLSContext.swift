@@ -105,19 +105,38 @@ package final class TLSContext: @unchecked Sendable {
 
     private func load(_ files: Files) throws(FileError) {
         if let path = files.authority {
-            try check(.authority, path) { SSL_CTX_load_verify_locations(pointer, path, nil) }
-            if isServer { SSL_CTX_set_client_CA_list(pointer, SSL_load_client_CA_file(path)) }
+            try load(.authority, path) { input in
+                var count: Int = 0
+                while let certificate = Certificate(owning: PEM_read_bio_X509_AUX(input, nil, nil, nil)) {
+                    X509_STORE_add_cert(SSL_CTX_get_cert_store(pointer), certificate.pointer)
+                    if isServer { SSL_CTX_add_client_CA(pointer, certificate.pointer) }
+                    count += 1
+                }
+                return count > 0 && OpenSSLError.isEndOfInput
+            }
         } else if !isServer {
             trust(HTTPEnvironment.process.authorities.pem)
         }
         if let path = files.certificate {
-            try check(.certificate, path) { SSL_CTX_use_certificate_chain_file(pointer, path) }
+            try load(.certificate, path) { input in
+                guard let leaf = Certificate(owning: PEM_read_bio_X509_AUX(input, nil, nil, nil)),
+                    SSL_CTX_use_certificate(pointer, leaf.pointer) == 1
+                else { return false }
+                while let issuer = Certificate(owning: PEM_read_bio_X509(input, nil, nil, nil)) {
+                    // The argument 1 makes the context take a reference of its own.
+                    SSL_CTX_ctrl(pointer, SSL_CTRL_CHAIN_CERT, 1, UnsafeMutableRawPointer(issuer.pointer))
+                }
+                return OpenSSLError.isEndOfInput
+            }
         }
         if let path = files.key {
-            // Also fails if the key does not match the certificate.
-            try check(.key, path) { SSL_CTX_use_PrivateKey_file(pointer, path, SSL_FILETYPE_PEM) }
-            // A key of another algorithm than the certificate's passes the call above.
-            if files.certificate != nil { try check(.key, path) { SSL_CTX_check_private_key(pointer) } }
+            try load(.key, path) { input in
+                // This also fails if the key does not match the certificate, unless it is of another algorithm.
+                guard let key = PEM_read_bio_PrivateKey(input, nil, nil, nil) else { return false }
+                defer { EVP_PKEY_free(key) }
+                return SSL_CTX_use_PrivateKey(pointer, key) == 1
+                    && (files.certificate == nil || SSL_CTX_check_private_key(pointer) == 1)
+            }
         }
     }
 
@@ -134,19 +153,30 @@ package final class TLSContext: @unchecked Sendable {
         ERR_clear_error()
     }
 
-    private func check(_ part: FileError.Part, _ path: String, _ load: () -> Int32) throws(FileError) {
+    private func load(_ part: FileError.Part, _ path: String, with parse: (OpaquePointer?) -> Bool) throws(FileError) {
         guard access(path, R_OK) == 0 else {
             throw FileError(part: part, path: path, reason: String(cString: strerror(errno)).lowercased())
         }
+        let text: String
+        do { text = try PEMFile.read(path) } catch { throw FileError(part: part, path: path, reason: error.reason) }
         ERR_clear_error()
-        guard load() == 1 else { throw FileError(part: part, path: path, reason: OpenSSLError.text) }
+        let isLoaded: Bool = text.withCString { start in
+            let input: OpaquePointer? = BIO_new_mem_buf(start, -1)
+            defer { BIO_free(input) }
+            return parse(input)
+        }
+        let reason: String = OpenSSLError.text
+        guard isLoaded else { throw FileError(part: part, path: path, reason: reason) }
     }
 }
 
 /// Reads OpenSSL's last error on this thread.
 enum OpenSSLError {
+    /// Whether the last PEM read has found no further object; the low bits of an error are its reason.
+    static var isEndOfInput: Bool { ERR_peek_last_error() & 0x3_FFFF == PEM_R_NO_START_LINE }
+
     static var text: String {
-        let code = ERR_peek_last_error()
+        let code = isEndOfInput ? 0 : ERR_peek_last_error()
         ERR_clear_error()
         guard code != 0, let reason = ERR_reason_error_string(code) else { return "no PEM data for this purpose" }
         return String(cString: reason)

@@ -13,8 +13,11 @@ enum AWSCredentialSource: Sendable, Hashable {
     /// Profile settings that are refused with an error, because ignoring them would use another identity.
     private static let unsupportedKeys = ["role_arn", "credential_process", "sso_session", "sso_start_url"]
 
-    /// Chooses the source; `read` returns the text of a file, or nil.
-    init(environment: [String: String], read: (String) -> String?) throws(AWSCredentialError) {
+    /// Returns the text of a file, or nil if there is none.
+    typealias Reader = (String) throws(AWSCredentialError) -> String?
+
+    /// Chooses the source.
+    init(environment: [String: String], read: Reader) throws(AWSCredentialError) {
         let environment = environment.filter { !$1.isEmpty }
         func source(_ value: (String) -> String?) -> AWSCredentialSource? {
             if let id = value("aws_access_key_id"), let secret = value("aws_secret_access_key") {
@@ -28,7 +31,7 @@ enum AWSCredentialSource: Sendable, Hashable {
             return
         }
         let name = environment["AWS_PROFILE"] ?? "default"
-        let profile = Self.profile(in: environment, read: read)
+        let profile = try Self.profile(in: environment, read: read)
         let isWebIdentity = profile["web_identity_token_file"] != nil && profile["aws_access_key_id"] == nil
         if !isWebIdentity, let key = Self.unsupportedKeys.first(where: { profile[$0] != nil }) {
             throw AWSCredentialError("the profile \(name) uses \(key), which is not supported")
@@ -50,11 +53,11 @@ enum AWSCredentialSource: Sendable, Hashable {
     }
 
     /// Returns the settings of the selected profile.
-    static func profile(in environment: [String: String], read: (String) -> String?) -> [String: String] {
+    static func profile(in environment: [String: String], read: Reader) throws(AWSCredentialError) -> [String: String] {
         let name = environment["AWS_PROFILE"] ?? "default"
         let directory = (environment["HOME"] ?? NSHomeDirectory()) + "/.aws/"
-        let config = read(environment["AWS_CONFIG_FILE"] ?? directory + "config") ?? ""
-        let credentials = read(environment["AWS_SHARED_CREDENTIALS_FILE"] ?? directory + "credentials") ?? ""
+        let config = try read(environment["AWS_CONFIG_FILE"] ?? directory + "config") ?? ""
+        let credentials = try read(environment["AWS_SHARED_CREDENTIALS_FILE"] ?? directory + "credentials") ?? ""
         return section(["profile " + name] + (name == "default" ? [name] : []), in: config)
             .merging(section([name], in: credentials)) { $1 }
     }

@@ -2,6 +2,7 @@ internal import Exporters
 internal import Foundation
 internal import GoFormats
 internal import HTTP
+internal import TextFiles
 
 /// The keys that sign the requests of one S3 cache: those of the client's request, or else the node's own.
 ///
@@ -51,11 +52,16 @@ actor AWSCredentials {
         }
     }
 
-    static func read(_ path: String) -> String? { try? String(contentsOfFile: path, encoding: .utf8) }
+    /// Returns nil for a missing file; skipping one that cannot be read would select another identity.
+    static func read(_ path: String) throws(AWSCredentialError) -> String? {
+        // A service's account may not even look into its home directory.
+        guard FileManager.default.fileExists(atPath: path) else { return nil }
+        do { return try TextFile.read(path) } catch { throw AWSCredentialError(error.description) }
+    }
 
     /// Read for each renewal, because the kubelet rotates the file.
     private static func token(in path: String) throws -> String {
-        guard let text = read(path) else { throw AWSCredentialError("cannot read the token file \(path)") }
+        guard let text = try read(path) else { throw AWSCredentialError("cannot read the token file \(path)") }
         return text.trimmingCharacters(in: .whitespacesAndNewlines)
     }
 

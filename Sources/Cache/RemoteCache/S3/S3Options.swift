@@ -42,7 +42,7 @@ package struct S3Options: Sendable, Hashable {
     /// Locates a bucket for the node's own credentials; a server other than Amazon's gets the bucket in the path.
     package init(bucket: String, region: String?, endpoint: String?, environment: [String: String]) throws {
         let environment = environment.filter { !$1.isEmpty }
-        let profile = AWSCredentialSource.profile(in: environment, read: AWSCredentials.read)
+        let profile = try AWSCredentialSource.profile(in: environment, read: AWSCredentials.read)
         let regions = [region, environment["AWS_REGION"], environment["AWS_DEFAULT_REGION"], profile["region"]]
         let endpoints = [
             endpoint, environment["AWS_ENDPOINT_URL_S3"], environment["AWS_ENDPOINT_URL"], profile["endpoint_url"],

@@ -13,9 +13,8 @@ enum IgnoreFile {
                 .limitExceeded,
                 "\(name) has \(bytes.count) bytes, at most \(DockerfileLimits.ignoreFileBytesMax) are allowed")
         }
-        let text: String
-        do { text = try TextFile.text(of: bytes, named: name) } catch { throw DockerfileError(error) }
-        let lines: [Substring] = text.split(omittingEmptySubsequences: false) { ["\n", "\r\n", "\r"].contains($0) }
+        let lines: [Substring]
+        do { lines = try TextFile.lines(of: bytes, named: name) } catch { throw DockerfileError(error) }
         var result: [String] = []
         for (index, line) in lines.enumerated() where !line.hasPrefix("#") {
             var pattern = line.trimmed

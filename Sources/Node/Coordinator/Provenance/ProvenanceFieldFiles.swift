@@ -1,5 +1,7 @@
 internal import Foundation
+internal import GoFormats
 package import Provenance
+internal import TextFiles
 
 /// Reads the operator's custom provenance fields, as buildkitd does from `provenance.d`.
 package enum ProvenanceFieldFiles {
@@ -7,7 +9,7 @@ package enum ProvenanceFieldFiles {
     ///
     /// A missing directory has no fields.
     ///
-    /// - Throws: `ProvenanceError.fields` with the invalid file.
+    /// - Throws: `ProvenanceError.fields` or `TextFileError` with the invalid file.
     package static func read(_ directory: String?) throws -> CustomProvenanceFields {
         var fields = CustomProvenanceFields()
         guard let directory, FileManager.default.fileExists(atPath: directory) else { return fields }
@@ -17,10 +19,7 @@ package enum ProvenanceFieldFiles {
         }
         for name in names.sorted() where name.hasSuffix(".json") {
             let path = directory + "/" + name
-            guard let text = FileManager.default.contents(atPath: path) else {
-                throw ProvenanceError.fields(path, "it cannot be read")
-            }
-            try fields.add([UInt8](text), from: path)
+            try fields.add(Array(try TextFile.read(path).utf8), from: path)
         }
         return fields
     }

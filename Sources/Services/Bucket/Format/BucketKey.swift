@@ -1,6 +1,7 @@
 internal import ClusterCache
 package import ClusterModel
 internal import Foundation
+internal import GoFormats
 internal import OCI
 internal import Sodium
 
@@ -25,7 +26,7 @@ package struct BucketKey: Sendable {
                 remedy: "put the key in a file, or in \(BucketSettings.keyVariable)")
         }
         try self.init(
-            String(decoding: try SecretFile.read(file, bytesMax: Self.fileBytesMax), as: UTF8.self), place: file)
+            TextFile.text(of: SecretFile.read(file, bytesMax: Self.fileBytesMax), named: file), place: file)
     }
 
     /// Parses the output of `peerbuild keygen`; errors name `place`.
