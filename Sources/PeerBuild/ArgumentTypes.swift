@@ -9,7 +9,7 @@ struct SizeArgument: ExpressibleByArgument, Hashable {
     let bytes: Int64
 
     init?(argument: String) {
-        guard let bytes = ByteSize.parse(argument, units: .decimal) else { return nil }
+        guard let bytes = ByteSize.parseLimit(argument, units: .decimal) else { return nil }
         self.bytes = bytes
     }
 }

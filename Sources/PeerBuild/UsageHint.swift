@@ -64,7 +64,7 @@ struct UsageHint {
     }
 
     /// Returns the name that the word most likely abbreviates or misspells.
-    private static func nearest(to word: String, in names: [String]) -> String? {
+    static func nearest(to word: String, in names: [String]) -> String? {
         let word = word.lowercased()
         if word.count > 1, let name = names.first(where: { $0.hasPrefix(word) }) { return name }
         let distances = names.map { (distance(Array(word.utf8.prefix(64)), Array($0.utf8)), $0) }

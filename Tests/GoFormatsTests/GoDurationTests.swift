@@ -14,7 +14,7 @@ struct GoDurationTests {
     @Test(arguments: ["", "5", "h", "1x", ".s", "-", "1..2s", "99999999999h"])
     func `an invalid duration is rejected`(text: String) { #expect(GoDuration.nanoseconds(text) == nil) }
 
-    @Test(arguments: [("90", 90), ("1m30s", 90), ("1m30", 90), ("0", 0), ("-1s", nil), ("", nil)] as [(String, Int?)])
+    @Test(arguments: [("90", 90), ("1m30s", 90), ("1m30", nil), ("0", 0), ("-1s", nil), ("", nil)] as [(String, Int?)])
     func `an option may omit the unit of seconds but not be negative`(text: String, seconds: Int?) {
         #expect(GoDuration.parse(text) == seconds.map { Duration.seconds($0) })
     }

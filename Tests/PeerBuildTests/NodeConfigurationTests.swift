@@ -161,7 +161,7 @@ internal import Worker
             [worker.oci]
               gc = false
               reservedSpace = "10%"
-              minFreeSpace = 5000
+              minFreeSpace = 5000000
               [[worker.oci.gcpolicy]]
                 keepDuration = "48h"
                 filters = ["type==source.local", "type==exec.cachemount"]
@@ -173,7 +173,7 @@ internal import Worker
                 minFreeSpace = "20%"
             """
         let disk = try LoadedConfiguration(toml: text).configuration.disk
-        #expect(!disk.collects && disk.reserved == .percent(10) && disk.minimumFree == .bytes(5_000))
+        #expect(!disk.collects && disk.reserved == .percent(10) && disk.minimumFree == .bytes(5_000_000))
         let policies = try #require(disk.policies)
         #expect(policies.map(\.keepDuration) == [172_800_000_000_000, 60_000_000_000])
         #expect(policies.map(\.includesAll) == [false, true] && policies.map(\.filters.count) == [2, 0])
@@ -357,7 +357,8 @@ internal import Worker
         #expect(try counters.jsonLine() == #"{"a":{"b":{"c":1,"d":2},"e":3},"f":18446744073709551615}"#)
     }
 
-    @Test(arguments: [("512MB", 512_000_000), ("1GiB", 1_073_741_824), ("7", 7), ("1.5k", 1_536)] as [(String, Int64)])
+    @Test(
+        arguments: [("512MB", 512_000_000), ("1GiB", 1_073_741_824), ("7B", 7), ("1.5k", 1_536)] as [(String, Int64)])
     func `size arguments are parsed`(text: String, bytes: Int64) {
         #expect(SizeArgument(argument: text)?.bytes == bytes)
     }

@@ -48,9 +48,15 @@ internal import Testing
             - **File**: `--config` or `PEERBUILD_CONFIG`, otherwise `\(ConfigurationFile.systemPath)` or, for a rootless node,
               `~/.config/peerbuild/peerbuild.toml`. It is TOML, and an existing `buildkitd.toml` works. The key
               `cluster.join` is `join` in the table `[cluster]`. `debug = true` and `trace = true` set the log level.
-            - **Lists**: repeat the flag, separate the values of an environment variable with commas, or use a TOML array.
-            - **Durations**: Go's syntax, such as `90s` or `1h30m`, and days, such as `7d`. A number without a unit is seconds.
-            - **Sizes**: as in BuildKit, every unit is a power of 1024, so `20GB` and `20GiB` are equal.
+            - **Lists**: repeat the flag, use a TOML array, or separate the items with commas in a flag, a variable or a TOML
+              string. Spaces around items do not count. An item that has a comma needs a TOML array or table. Role patterns,
+              scope rules and constraints are split only in variables.
+            - **Durations**: Go's syntax, such as `90s` or `1h30m`, and days, such as `7d`. A number alone is seconds.
+            - **Sizes**: as in BuildKit, every unit is a power of 1024, so `20GB` and `20GiB` are equal. A number alone is
+              bytes, and is refused below a million, except for packets and rates.
+            - **Text**: files are UTF-8, with or without a byte order mark, and with any line ends.
+            - **Mistakes**: an unknown `PEERBUILD_` variable, or a registry table that matches no host, gets a warning. A variable
+              that resembles a restriction is an error.
             """
         ]
         for (title, settings) in NodeConfiguration.sections {

@@ -30,6 +30,14 @@ package enum ByteSize {
         return value >= 0 ? Int64(exactly: value.rounded(.down)) : nil
     }
 
+    /// Like `parse`, but without a unit it accepts only 0 and numbers from `bareMin`.
+    ///
+    /// Nobody means a limit of 20 bytes by `20`.
+    package static func parseLimit(_ text: String, units: Units = .binary, bareMin: Int64 = 1_000_000) -> Int64? {
+        guard text.last?.isLetter != true else { return parse(text, units: units) }
+        return parse(text).flatMap { Double(text) == 0 || $0 >= bareMin ? $0 : nil }
+    }
+
     /// Formats a size in powers of 1000, as Docker prints it: `512B`, `1.2MB`.
     package static func format(_ bytes: Int64, fractionDigits: Int = 1) -> String {
         guard bytes >= 1_000 else { return "\(bytes)B" }

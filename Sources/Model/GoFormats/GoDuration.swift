@@ -8,10 +8,10 @@ package enum GoDuration {
 
     /// Parses the value of a flag, build option or configuration key.
     ///
-    /// Accepts Go's syntax and `d` for days of 24 hours, and reads a final number without a unit as seconds. Returns nil
-    /// for a negative duration.
+    /// Accepts Go's syntax and `d` for days of 24 hours, and reads a number alone as seconds. Returns nil for a
+    /// negative duration, and for `1h30`, whose last unit is a guess.
     package static func parse(_ text: String) -> Duration? {
-        let complete = text.last?.isNumber == true ? text + "s" : text
+        let complete = text.last?.isNumber == true && !text.contains(where: \.isLetter) ? text + "s" : text
         guard let nanoseconds = nanoseconds(complete, allowsDays: true), nanoseconds >= 0 else { return nil }
         return .nanoseconds(nanoseconds)
     }

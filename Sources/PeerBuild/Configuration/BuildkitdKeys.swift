@@ -89,7 +89,7 @@ enum BuildkitdKeys {
         switch syntax.name {
         case "size" where text.hasSuffix("%"):
             return Int64(text.dropLast()).map { $0 > 0 ? ["\(min(100, $0))%"] : [] } ?? texts
-        case "size" where text.isEmpty || ByteSize.parse(text) == 0: return []
+        case "size" where text.isEmpty || ByteSize.parseLimit(text) == 0: return []
         case "duration" where text.isEmpty: return []
         case "duration" where text.hasPrefix("-") && GoDuration.parse(String(text.dropFirst())) != nil: return ["0"]
         default: return texts

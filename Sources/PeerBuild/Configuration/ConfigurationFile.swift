@@ -6,6 +6,7 @@ internal import GoFormats
 internal import Registry
 internal import Rootless
 internal import TOMLKit
+internal import TextFiles
 
 /// Reads a configuration file: TOML in the format of `buildkitd.toml`, with additional tables such as `[cluster]`.
 ///
@@ -15,7 +16,6 @@ struct ConfigurationFile {
     private typealias Value = any TOMLValueConvertible
 
     static let systemPath = "/etc/peerbuild/peerbuild.toml"
-    private static let bytesMax = 4 << 20
     /// The settings by the path of their key, such as `["cluster", "slots"]`.
     private static let settings = Dictionary(
         uniqueKeysWithValues: NodeConfiguration.settings.flatMap { setting in
@@ -53,17 +53,11 @@ struct ConfigurationFile {
     }
 
     static func read(_ path: String) throws(ConfigurationError) -> SettingValues {
-        let descriptor = open(path, O_RDONLY | O_CLOEXEC)
-        let reason = descriptor < 0 ? String(cString: strerror(errno)) : "not a file of at most \(bytesMax) bytes"
-        var data: Data?
-        if descriptor >= 0 {
-            let file = FileHandle(fileDescriptor: descriptor, closeOnDealloc: true)
-            do { data = try file.read(upToCount: bytesMax + 1) ?? Data() } catch { data = nil }
+        let text: String
+        do { text = try TextFile.read(path) } catch {
+            throw ConfigurationError(problems: ["--config: \(error)"], isUsage: error.line != nil)
         }
-        guard let data, data.count <= bytesMax else {
-            throw ConfigurationError(problems: ["--config: cannot read \"\(path)\": \(reason)"])
-        }
-        return try parse(String(decoding: data, as: UTF8.self), path: path)
+        return try parse(text, path: path)
     }
 
     /// Parses TOML text.
@@ -123,6 +117,7 @@ struct ConfigurationFile {
 
     private mutating func set(_ setting: NodeSetting, _ value: Value, _ key: [String]) {
         guard var texts = texts(value, key), hasShape(value, of: setting.syntax, key) else { return }
+        if value.string != nil { texts = setting.syntax.items(in: texts) }
         if Self.belongsToBuildkitd(key) {
             let translated = BuildkitdKeys.translate(texts, of: setting)
             texts = translated.texts
@@ -147,6 +142,18 @@ struct ConfigurationFile {
             }
         }
         values.registries[key[1]] = registry
+        if let host = Self.host(meantBy: key[1]), host != key[1] {
+            values.warnings.append("\(origin(key)) is the host of no image; did you mean [registry.\"\(host)\"]?")
+        } else if Self.host(meantBy: key[1]) == nil {
+            values.warnings.append("\(origin(key)) is the host of no image; write a table for each HOST or HOST:PORT")
+        }
+    }
+
+    /// Returns the name of a registry's table without a scheme, a path or an alias; nil if it has a wildcard.
+    private static func host(meantBy name: String) -> String? {
+        let host: Substring = name.trimmingPrefix("https://").trimmingPrefix("http://").prefix { $0 != "/" }
+        guard !host.isEmpty, !host.contains(where: { $0 == "*" || $0 == "," || $0.isWhitespace }) else { return nil }
+        return host == "index.docker.io" ? "docker.io" : String(host)
     }
 
     private mutating func readScope(_ value: Value, _ key: [String]) {
@@ -203,6 +210,7 @@ struct ConfigurationFile {
             return reportUnknown(key)
         }
         guard var texts = texts(value, key), hasShape(value, of: setting.syntax, key) else { return }
+        if value.string != nil { texts = setting.syntax.items(in: texts) }
         // For buildkitd, a size of zero or a negative duration is no limit.
         if Self.belongsToBuildkitd(key) { texts = BuildkitdKeys.normalize(texts, setting.syntax) }
         problems += setting.apply(texts, to: &root, origin: origin(key))

@@ -30,7 +30,7 @@ struct SettingFlags: ParsableArguments, CustomReflectable {
             case .string, .integer:
                 texts = try container.decode(Option<String?>.self, forKey: key).wrappedValue.map { [$0] } ?? []
             }
-            values.set(setting.property, texts, origin: "--" + flag)
+            values.set(setting.property, setting.syntax.items(in: texts), origin: "--" + flag)
         }
     }
 

@@ -40,8 +40,10 @@ struct SettingValues {
     /// Empty variables are ignored.
     init(environment: [String: String]) {
         for setting in NodeConfiguration.settings {
-            guard let variable = setting.variable, let text = environment[variable], !text.isEmpty else { continue }
-            let texts = setting.syntax.isList ? text.split(separator: ",").map(String.init) : [text]
+            guard let variable = setting.variable, let value = environment[variable] else { continue }
+            let text: String = SettingSyntax.trimmed(value[...])
+            guard !text.isEmpty else { continue }
+            let texts: [String] = setting.syntax.items(in: [text], isVariable: true)
             self[setting.property] = Value(texts: texts, origin: variable)
         }
     }

@@ -137,7 +137,7 @@ struct BuildkitdArguments {
                     "\(origin)\(text.isEmpty ? "" : " " + text): not supported by PeerBuild; remove the flag")
                 break
             }
-            let texts = setting.syntax.isList ? text.split(separator: ",").map(String.init) : [text]
+            let texts = setting.syntax.items(in: [text])
             if text.isEmpty { problems.append("\(origin) needs a value") }
             values.set(setting.property, (values[setting.property]?.texts ?? []) + texts, origin: origin)
         }

@@ -59,6 +59,9 @@ struct NodeCommand: AsyncParsableCommand {
         as buildkitd: BuildkitdArguments? = nil
     ) throws(ConfigurationError) -> LoadedConfiguration {
         var (values, files) = try SettingValues.read(config, environment: environment, defaultFiles: defaultFiles)
+        let unknown: (warnings: [String], problems: [String]) = UnknownVariables.check(environment)
+        guard unknown.problems.isEmpty else { throw ConfigurationError(problems: unknown.problems, isUsage: true) }
+        values.warnings += unknown.warnings
         values = flags.values.overriding(buildkitd?.values ?? SettingValues()).overriding(values)
         if let inherited {
             try values.addInheritedSockets(inherited)

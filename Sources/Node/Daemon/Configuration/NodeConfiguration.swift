@@ -415,7 +415,9 @@ package struct NodeConfiguration: Sendable {
     /// The keys of a `[registry."HOST"]` table, except for `keypair`.
     package static let registrySettings: [Setting<RegistryHostConfiguration>] = [
         Setting(
-            \.mirrors, .list(.string()), .file, key: "mirrors",
+            \.mirrors,
+            .list(.string("string", "one HOST[:PORT][/PATH]") { !$0.contains { $0 == "," || $0.isWhitespace } }), .file,
+            key: "mirrors",
             help: "Mirrors to pull from before the registry itself, as HOST[:PORT][/PATH]"),
         Setting(
             \.http, .optional(.boolean), .file, key: "http", help: "Use HTTP without TLS",

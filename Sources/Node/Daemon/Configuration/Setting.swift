@@ -57,7 +57,9 @@ package struct Setting<Root: Sendable>: Sendable {
         syntax = type.syntax
         assign = { texts, root in
             var invalid: [String] = []
-            if let value = type.parse(texts, &invalid) { root[keyPath: property] = value }
+            if let value = type.parse(texts.map { SettingSyntax.trimmed($0[...]) }, &invalid) {
+                root[keyPath: property] = value
+            }
             return invalid
         }
         texts = { type.format($0[keyPath: property]) }
@@ -77,7 +79,7 @@ package struct SettingSyntax: Sendable {
     /// The TOML type of a value.
     package enum Kind: Sendable {
         case string, integer, boolean
-        /// An array of strings. The flag can be repeated, and the environment variable is comma-separated.
+        /// An array of strings. The flag can be repeated, and commas separate the items of any text.
         case list
         /// A list of `KEY=VALUE` texts, which TOML writes as a table.
         case table
@@ -89,5 +91,23 @@ package struct SettingSyntax: Sendable {
     /// The valid values, worded to follow "must be".
     package var expected: String
 
+    /// Whether only an environment variable, which has no other separator, is split at commas.
+    package var mayHaveCommas: Bool = false
+
     package var isList: Bool { kind == .list || kind == .table }
+
+    /// Returns the items in the texts of flags, of a variable or of a TOML string; a single value stays whole.
+    package func items(in texts: [String], isVariable: Bool = false) -> [String] {
+        guard isList, isVariable || !mayHaveCommas else { return texts }
+        return texts.flatMap {
+            $0.contains(",") ? $0.split(separator: ",").map(Self.trimmed).filter { !$0.isEmpty } : [$0]
+        }
+    }
+
+    /// Removes the spaces and line ends around a value.
+    package static func trimmed(_ text: Substring) -> String {
+        var rest: Substring = text.drop(while: \.isWhitespace)
+        while rest.last?.isWhitespace == true { rest.removeLast() }
+        return String(rest)
+    }
 }

@@ -46,7 +46,11 @@ extension SettingType {
     }
 
     static func list<Element>(_ type: SettingType<Element>) -> Self where Value == [Element] {
-        Self(syntax: SettingSyntax(kind: .list, name: type.syntax.name, expected: type.syntax.expected)) {
+        Self(
+            syntax: SettingSyntax(
+                kind: .list, name: type.syntax.name, expected: type.syntax.expected,
+                mayHaveCommas: type.syntax.mayHaveCommas)
+        ) {
             texts, invalid in
             texts.compactMap { type.parse([$0], &invalid) }
         } format: {
@@ -60,6 +64,13 @@ extension SettingType {
         } back: { elements in
             elements.sorted { type.format($0).lexicographicallyPrecedes(type.format($1)) }
         }
+    }
+
+    /// Keeps a flag or a TOML string with a comma as one item, because `a,b` could mean both conditions or either.
+    var unsplit: Self {
+        var type: Self = self
+        type.syntax.mayHaveCommas = true
+        return type
     }
 
     /// Stores the value as another type.
@@ -115,9 +126,13 @@ extension SettingType where Value: FixedWidthInteger {
     static func size(min: Value = 0, max: Value = .max, orZero: Bool = false) -> Self {
         let format: @Sendable (Value) -> String = { ByteSize.formatExact(Int64($0)) }
         let bounds =
-            max < .max ? "from \(min) to \(max) bytes" : min > 0 ? "of at least \(format(min))" : "such as 16MB"
+            max < .max
+            ? "from \(min) to \(max) bytes"
+            : min > 0 ? "of at least \(format(min)), with a unit" : "with a unit, such as 16MB"
+        // Limits of packets and rates are small, and their minimum rules out a forgotten unit.
+        let bareMin: Int64 = min >= 512 ? Int64(min) : 1_000_000
         return .scalar("size", "a size \(bounds)" + (orZero ? ", or 0" : ""), format: format) { text in
-            let bytes = ByteSize.parse(text).flatMap { Value(exactly: $0) }
+            let bytes = ByteSize.parseLimit(text, bareMin: bareMin).flatMap { Value(exactly: $0) }
             return bytes.flatMap { (min...max).contains($0) || (orZero && $0 == 0) ? $0 : nil }
         }
     }
@@ -140,13 +155,13 @@ extension SettingType<Duration> {
 
 extension SettingType<DiskSpace> {
     static var diskSpace: Self {
-        .scalar("size", "a size such as 20GB, or a percentage of the disk such as 60%") { space in
+        .scalar("size", "a size with a unit, such as 20GB, or a percentage of the disk such as 60%") { space in
             switch space {
             case .bytes(let bytes): ByteSize.formatExact(bytes)
             case .percent(let percent): "\(percent)%"
             }
         } parse: { text in
-            guard text.last == "%" else { return ByteSize.parse(text).map { .bytes($0) } }
+            guard text.last == "%" else { return ByteSize.parseLimit(text).map { .bytes($0) } }
             return Int64(text.dropLast()).flatMap { (0...100).contains($0) ? .percent($0) : nil }
         }
     }
@@ -216,13 +231,13 @@ extension SettingType<CertificatePattern> {
     static var certificatePattern: Self {
         .scalar("pattern", "one FIELD=PATTERN that a value of CN, O, OU, DNS, URI or EMAIL can match") {
             CertificatePattern($0)
-        }
+        }.unsplit
     }
 }
 
 extension SettingType<ScopeRule> {
     static var scopeRule: Self {
-        .scalar("rule", "one SCOPE:FIELD=PATTERN, such as shop/main:OU=shop") { ScopeRule($0) }
+        .scalar("rule", "one SCOPE:FIELD=PATTERN, such as shop/main:OU=shop") { ScopeRule($0) }.unsplit
     }
 }
 
@@ -316,7 +331,7 @@ extension SettingType<String> {
             // Every node meets `pool != a` and `pool!=a,pool!=b`, since none has such a label.
             guard let constraint = LabelConstraint(flag: text), !constraint.value.contains("=") else { return false }
             return !text.contains { $0.isWhitespace || ",\"'".contains($0) }
-        }
+        }.unsplit
     }
 }
 
@@ -347,7 +362,7 @@ extension SettingType<[String: String]> {
                     invalid.append(text)
                     continue
                 }
-                labels[String(text[..<equals])] = String(text[equals...].dropFirst())
+                labels[SettingSyntax.trimmed(text[..<equals])] = SettingSyntax.trimmed(text[equals...].dropFirst())
             }
             return labels
         } format: { labels in

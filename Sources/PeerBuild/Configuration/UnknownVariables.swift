@@ -1,0 +1,44 @@
+internal import Daemon
+
+/// Finds the environment variables that look like settings of a node, and are none.
+enum UnknownVariables {
+    private static let prefix: String = "PEERBUILD_"
+    /// The variables of other commands, and the starts of such names, without the prefix.
+    private static let others: Set<String> = [
+        "CONFIG", "HOST", "CONTEXT", "CONTEXT_DIR", "ID_TOKEN", "CACHE_BUCKET_KEY", "USER_NAMESPACE",
+        "BACKGROUND_CLIENT", "TLSCACERT_DATA", "TLSCERT_DATA", "TLSKEY_DATA", "CLIENT_TLSCACERT", "CLIENT_TLSCERT",
+        "CLIENT_TLSKEY", "CLIENT_TLSSERVERNAME",
+    ]
+
+    /// Returns a warning for each, or a problem if it resembles a restriction, which would not apply.
+    static func check(_ environment: [String: String]) -> (warnings: [String], problems: [String]) {
+        let settings: [String: NodeSetting] = Dictionary(
+            NodeConfiguration.settings.compactMap { setting in setting.variable.map { ($0, setting) } }
+        ) { first, _ in first }
+        var (warnings, problems): ([String], [String]) = ([], [])
+        for (variable, value) in environment.sorted(by: <) where variable.hasPrefix(prefix) && !value.isEmpty {
+            let name: String = String(variable.dropFirst(prefix.count))
+            guard settings[variable] == nil, !others.contains(name), !isOfService(name) else { continue }
+            let flag: String = String(name.lowercased().map { $0 == "_" ? "-" : $0 })
+            let names: [String] = settings.keys.map { $0.dropFirst(prefix.count).lowercased() }.sorted()
+            let nearest: String? =
+                settings.first { $0.value.flag == flag }?.key
+                ?? UsageHint.nearest(to: name, in: names).map { prefix + $0.uppercased() }
+            let text: String =
+                "\(variable) is no setting of a node; "
+                + (nearest.map { "did you mean \($0)?" } ?? "`peerbuild node --check-config` lists the settings")
+            let key: String = nearest.flatMap { settings[$0]?.key } ?? ""
+            if key.hasPrefix("roles.") || key.hasSuffix(".untrusted-nodes") {
+                problems.append(text)
+            } else {
+                warnings.append(text)
+            }
+        }
+        return (warnings, problems)
+    }
+
+    /// Whether Kubernetes sets the variable for a Service whose name starts with `peerbuild`.
+    private static func isOfService(_ name: String) -> Bool {
+        name.contains(/(^|_)(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)?)$/)
+    }
+}
