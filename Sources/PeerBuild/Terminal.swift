@@ -30,6 +30,13 @@ enum Terminal {
         return ioctl(descriptor, UInt(TIOCGWINSZ), &size) == 0 && size.ws_col > 0 ? size : nil
     }
 
+    /// Escapes the control characters of a user's text, so that it stays on one line and cannot steer a terminal.
+    static func escaped(_ text: String) -> String {
+        func isControl(_ scalar: Unicode.Scalar) -> Bool { scalar.value < 0x20 || (0x7F..<0xA0).contains(scalar.value) }
+        guard text.unicodeScalars.contains(where: isControl) else { return text }
+        return text.unicodeScalars.map { isControl($0) ? $0.escaped(asASCII: true) : String($0) }.joined()
+    }
+
     static func printResult(_ text: String) { write(text + "\n", to: .standardOutput) }
     static func printError(_ text: String) { write(text + "\n", to: .standardError) }
     @Sendable static func writeResult(_ text: String) { write(text, to: .standardOutput) }

@@ -148,7 +148,7 @@ struct CertCommand: ParsableCommand {
             let response = try await node.call("cert revoke", timeout: Self.timeout) {
                 try await $0.cluster.revokeIdentity(request, options: $1)
             }
-            for name in response.revoked { Terminal.printResult(name) }
+            for name in response.revoked { Terminal.printResult(Terminal.escaped(name)) }
             if let name, !undo, RevokedIdentity.isMistakenLogin(name) {
                 Terminal.printError(
                     "warning: \"\(name)\" does not look like the name of a login, so it may revoke nobody; "

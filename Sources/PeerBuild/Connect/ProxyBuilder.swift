@@ -27,6 +27,12 @@ struct ProxyBuilder: Sendable {
             throw CommandError(
                 "the proxy needs a directory for its socket; set $HOME or $XDG_RUNTIME_DIR, or use --listen")
         }
+        // The address becomes a line of $GITHUB_ENV.
+        guard Terminal.escaped(socket + name) == socket + name else {
+            throw CommandError(
+                usage: "the socket path or builder name \"\(Terminal.escaped(socket + " " + name))\" has a control "
+                    + "character; correct --name, $XDG_RUNTIME_DIR or $HOME")
+        }
         self.name = name
         directory = URL(filePath: socket).deletingLastPathComponent().path + "/connect"
         try? FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)

@@ -9,8 +9,7 @@ enum LogSetup {
     static func logger(level: NodeConfiguration.Log.Level, format: NodeConfiguration.Log.Format) -> Logger {
         var logger = Logger(label: "peerbuild") { label in
             switch format {
-            case .text:
-                StreamLogHandler.standardError(label: label, metadataProvider: Logger.MetadataProvider { build })
+            case .text: TextLogHandler(stream: .standardError(label: label))
             case .json: JSONLogHandler()
             }
         }
@@ -31,6 +30,26 @@ enum LogSetup {
         var metadata: Logger.Metadata = ["build": .string(trace.build)]
         if trace.spans != nil, let span = trace.span, span.isSampled { metadata["trace_id"] = .string(span.traceID) }
         return metadata
+    }
+}
+
+/// Writes each event as one line of text, whatever its values contain.
+private struct TextLogHandler: LogHandler {
+    var stream: StreamLogHandler
+    var metadata: Logger.Metadata = [:]
+    var logLevel: Logger.Level = .info
+
+    subscript(metadataKey key: String) -> Logger.Metadata.Value? {
+        get { metadata[key] }
+        set { metadata[key] = newValue }
+    }
+
+    func log(event: LogEvent) {
+        var escaped: LogEvent = event
+        escaped.message = "\(Terminal.escaped("\(event.message)"))"
+        escaped.metadata = metadata.merging(LogSetup.build) { $1 }.merging(event.metadata ?? [:]) { $1 }
+            .mapValues { .string(Terminal.escaped("\($0)")) }
+        stream.log(event: escaped)
     }
 }
 
