@@ -35,21 +35,30 @@ internal import Testing
         (["--shm-size", "1GB"], ["shm-size": "1073741824"]),
         (
             ["--no-cache=true", "--pull", "--pull=false", "--target=", "--platform", ""],
-            ["no-cache": "", "target": ""]
+            ["no-cache": ""]
         ),
         (["--cgroup-parent", "p", "--target", "-t"], ["cgroup-parent": "p", "target": "-t"]),
         (
             ["-qm1k", "--memory-swap", "-1", "-c=2", "--resource", "cpu-quota=5", "--resource", "cpuset-cpus=0"],
             ["memory": "1024", "memswap": "-1", "cpushares": "2", "cpuquota": "5", "cpusetcpus": "0"]
         ),
-        (["--build-context", "context=/tmp"], ["context:context": "local:_context"]),
+        (
+            ["--build-context", "context=/tmp"],
+            ["context:context": "local:_context", "frontend.caps": "moby.buildkit.frontend.contexts+forward"]
+        ),
         (
             ["--call", "outline,format=json"],
             ["requestid": "frontend.outline", "frontend.caps": "moby.buildkit.frontend.subrequests+forward"]
         ),
         (["--call", "build", "--check=false", "--policy", "disabled=true"], [:]),
-        (["--build-context", "b=docker-image://alpine"], ["context:b": "docker-image://alpine"]),
-        (["--build-context", "d=/tmp"], ["context:d": "local:d"]),
+        (
+            ["--build-context", "b=docker-image://alpine"],
+            ["context:b": "docker-image://alpine", "frontend.caps": "moby.buildkit.frontend.contexts+forward"]
+        ),
+        (
+            ["--build-context", "d=/tmp"],
+            ["context:d": "local:d", "frontend.caps": "moby.buildkit.frontend.contexts+forward"]
+        ),
         (["--provenance", "mode=max", "--sbom", "true"], ["attest:provenance": "mode=max", "attest:sbom": ""]),
         (["--attest", "type=provenance,mode=min", "--provenance=false", "--sbom=false"], [:]),
         (

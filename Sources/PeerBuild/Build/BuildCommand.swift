@@ -27,12 +27,12 @@ struct BuildCommand: AsyncParsableCommand {
             environment: environment, standardInput: BuildPlan.ClientSystem.readStandardInput,
             temporaryDirectory: scratch.make,
             remoteDockerfile: try await RemoteDockerfile.download(options.file))
-        let plan = try BuildPlan(options, system)
+        var plan = try BuildPlan(options, system)
+        plan.add(BuildRunner.credentials(environment))
         try plan.requireDockerfile()
         try plan.rejectArchiveOnTerminal()
         var request = plan.request
         for index in request.exporters.indices { request.exporters[index].adaptToDockerEngine() }
-        request.credentials = BuildRunner.credentials(environment)
         for warning in plan.warnings where !options.quiet { Terminal.printError("peerbuild: \(warning)") }
         let isQuiet = options.quiet || request.isDryRun && options.progress == nil
         let runner = BuildRunner(

@@ -17,13 +17,14 @@ struct CredentialService: Moby_Filesync_V1_Auth.SimpleServiceProtocol {
     var onlyHost: String?
     /// Whether any certificate of a token server is accepted.
     var isInsecure: Bool = false
+    let logins: LoginCache = LoginCache()
 
     private func login(forHost host: String) async throws -> RegistryCredentials? {
         guard serves(host) else { return nil }
-        do throws(DockerConfigError) {
-            let found: DockerConfig.Credentials? = try await config.credentials(forHost: host)
+        do {
+            let found: DockerConfig.Credentials? = try await logins.credentials(forHost: host, in: config)
             return found.map { RegistryCredentials(username: $0.username, secret: $0.secret) }
-        } catch {
+        } catch let error as DockerConfigError {
             throw RPCError(code: .unknown, message: error.description)
         }
     }

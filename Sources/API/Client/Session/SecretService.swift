@@ -27,7 +27,7 @@ struct SecretService: Moby_Buildkit_Secrets_V1_Secrets.SimpleServiceProtocol {
         switch source {
         case .file(let path): FileManager.default.contents(atPath: path)
         case .content(let bytes): Data(bytes)
-        case .environment(let name): ProcessInfo.processInfo.environment[name].map { Data($0.utf8) }
+        case .environment(let name): Data((ProcessInfo.processInfo.environment[name] ?? "").utf8)
         }
     }
 }

@@ -46,6 +46,9 @@ struct BuildPlan {
         request.attributes.merge(try options.resources.attributes()) { $1 }
         warnings += options.ignored.warnings
         try addArguments(options.buildArguments, system)
+        if BuildxSyntax.boolean(request.attributes["build-arg:BUILDKIT_MULTI_PLATFORM"] ?? "") == true {
+            request.attributes["multi-platform"] = "true"
+        }
         for text in options.labels {
             let pair = text.contains("=") ? try Self.pair(text, flag: "--label") : (text, "")
             request.attributes["label:" + pair.0] = pair.1
@@ -63,7 +66,7 @@ struct BuildPlan {
         try addPolicy(options, system)
         try addAgents(options, system)
         if let call = try options.frontendCall {
-            request.attributes.merge(call.attributes) { $1 }
+            request.attributes.merge(call.attributes) { $0 + "," + $1 }
             request.isInternal = true
         } else if options.dryRun.isOn {
             // Outputs are checked and then ignored, so that the command of the real build can be reused.
@@ -162,7 +165,12 @@ struct BuildPlan {
     }
 
     private mutating func addNamedContext(_ text: String) throws {
-        let (name, value) = try Self.pair(text, flag: "--build-context")
+        let (given, value) = try Self.pair(text, flag: "--build-context")
+        // A frontend that does not know named contexts would build on the registry's image.
+        request.attributes["frontend.caps"] = "moby.buildkit.frontend.contexts+forward"
+        // The frontend looks up the short form of an image's name.
+        let short: String = (try? Reference(parsing: given))?.familiar ?? given
+        let name: String = short.hasSuffix(":latest") ? String(short.dropLast(":latest".count)) : short
         if value.hasPrefix("docker-image://") || Self.isURL(value) {
             request.attributes["context:" + name] = value
         } else if value.hasPrefix("oci-layout://") {
@@ -181,13 +189,14 @@ struct BuildPlan {
     // MARK: Frontend options
 
     private mutating func addDockerfileOptions(_ options: BuildFlags, _ system: ClientSystem) {
-        request.attributes["target"] = options.target
-        request.attributes["cgroup-parent"] = options.cgroupParent
+        if options.target != "" { request.attributes["target"] = options.target }
+        if options.cgroupParent != "" { request.attributes["cgroup-parent"] = options.cgroupParent }
         var platforms = options.platforms.flatMap { $0.split(separator: ",") }
             .map { $0.lowercased() == "local" ? Platform.host.description : String($0) }
         if platforms.isEmpty, let standard = system.environment["DOCKER_DEFAULT_PLATFORM"], !standard.isEmpty {
             platforms = [standard]
         }
+        platforms = platforms.map { Platform($0)?.description ?? $0 }
         if !platforms.isEmpty { request.attributes["platform"] = platforms.joined(separator: ",") }
         request.usesProxyNetwork = options.proxyNetwork
         if options.noCache { request.attributes["no-cache"] = "" }
@@ -195,8 +204,11 @@ struct BuildPlan {
             request.attributes["no-cache"] = options.noCacheFilter.joined(separator: ",")
         }
         if options.pull { request.attributes["image-resolve-mode"] = "pull" }
-        if let size = options.sharedMemory { request.attributes["shm-size"] = String(size) }
-        if !options.limits.isEmpty { request.attributes["ulimit"] = options.limits.joined(separator: ",") }
+        if let size = options.sharedMemory, size > 0 { request.attributes["shm-size"] = String(size) }
+        let limits: [String] = options.limits.map {
+            $0.contains(":") ? $0 : $0 + ":" + $0.drop { $0 != "=" }.dropFirst()
+        }
+        if !limits.isEmpty { request.attributes["ulimit"] = limits.joined(separator: ",") }
         request.attributes["peerbuild.priority"] = options.priority
         request.attributes["peerbuild.scope"] = options.scope
         request.attributes["peerbuild.max-parallelism"] = options.maxParallelism
@@ -220,6 +232,15 @@ struct BuildPlan {
         let epoch = "SOURCE_DATE_EPOCH"
         if request.attributes["build-arg:" + epoch] == nil, let value = system.environment[epoch], !value.isEmpty {
             request.attributes["build-arg:" + epoch] = value
+        }
+    }
+
+    /// Takes the logins of Docker's configuration, and its proxies unless a build argument overrides them.
+    mutating func add(_ config: DockerConfig) {
+        request.credentials = config
+        let given: Set<String> = Set(request.attributes.keys.map { $0.uppercased() })
+        for (name, value) in config.proxies where !given.contains("BUILD-ARG:" + name) {
+            request.attributes["build-arg:" + name] = value
         }
     }
 
