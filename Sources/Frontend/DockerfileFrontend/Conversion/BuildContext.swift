@@ -24,12 +24,13 @@ struct BuildContext {
 
     /// Returns whether the ignore file definitely excludes `path`.
     ///
-    /// Returns false if there are `!` patterns, because an excluded directory may then still contain files.
+    /// An excluded directory still has files if a `!` pattern may match below it.
     func ignores(_ path: String) -> Bool {
-        guard isLocal, let patterns = try? PatternMatcher(excludes: excludes), !patterns.hasNegations else {
-            return false
+        guard isLocal, let patterns = try? PatternMatcher(excludes: excludes) else { return false }
+        guard path != ".", path != "/" else {
+            return !patterns.hasNegations && excludes.contains(where: ["*", "**", "**/*"].contains)
         }
-        guard path != ".", path != "/" else { return excludes.contains(where: ["*", "**", "**/*"].contains) }
+        if patterns.hasNegations, GoPattern.hasWildcards(path) || patterns.mayNegateBelow(path) { return false }
         return !path.hasPrefix("/") && patterns.matches(path)
     }
 }
