@@ -150,6 +150,7 @@ actor Authorizer {
         }
         guard var nodeFailure else { return nil }
         nodeFailure.detail += clientFailure
+        nodeFailure.loginHost = target.endpoint.host
         throw nodeFailure
     }
 

@@ -45,6 +45,7 @@ package enum ClientTokens {
         var refusal: RegistryError = RegistryError(
             RegistryError.Kind(status: status), subject: subject,
             host: HTTPAddress(request.realm)?.authority ?? request.host, status: status, detail: String(match.2 ?? ""))
+        refusal.loginHost = request.host
         if refusal.isTransient { refusal.cause = .serverError(retryAfter: nil) }
         return refusal
     }

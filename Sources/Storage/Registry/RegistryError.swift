@@ -38,6 +38,8 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
     /// The requested image or blob.
     package var subject: String
     package var host: String
+    /// The registry under whose name clients keep the login, if `host` is its token server.
+    var loginHost: String?
     package var status: Int?
     /// The registry's message, or the connection error.
     package var detail: String
@@ -72,7 +74,7 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
         switch kind {
         case .notFound: "not found (\(response))"
         case .unauthorized:
-            "\(host) requires authentication (\(response)); run \"docker login \(host)\" where the build is started, "
+            "\(host) requires authentication (\(response)); run \"docker login \(loginHost ?? host)\" where the build is started, "
                 + "correct DOCKER_AUTH_CONFIG if it is set, or check that the repository exists"
         case .denied:
             "\(host) denied access (\(response)); the account needs permission for this repository"
