@@ -14,7 +14,13 @@ if [ "$(id -u)" != 0 ] && [ -n "${ROOTLESSKIT:-}" ]; then buildkitd="$ROOTLESSKI
 
 directory=$(mktemp -d /tmp/buildctl.XXXXXX)
 address=unix://$directory/buildkitd.sock
-client='' node=''
+client='' node='' claim=''
+# A pod's probe looks for BuildKit's usual socket. Of several scripts in one container, the first one gets it.
+usual=/run/buildkit
+[ "$(id -u)" = 0 ] || usual=${XDG_RUNTIME_DIR:-/run}/buildkit
+if [ ! -e "$usual/buildkitd.sock" ] && mkdir -p "$usual" 2>/dev/null && mkdir "$usual/daemonless" 2>/dev/null; then
+    address=unix://$usual/buildkitd.sock claim=$usual/daemonless
+fi
 
 # The client ends first, so that it cancels its build. The node may then still upload to the cache bucket.
 finish() {
@@ -24,6 +30,7 @@ finish() {
         wait "$process" || true
     done
     rm -rf "$directory"
+    [ -z "$claim" ] || rm -rf "$claim" "$usual/buildkitd.sock"
 }
 trap finish EXIT
 trap 'exit 130' INT
