@@ -38,7 +38,7 @@ import Testing
         for index in 0..<count { #expect(try read(changing: index)?.hasDirectory != true, "byte \(index)") }
     }
 
-    /// `torn` is what a crash during an earlier migration has left of the new state. Only root can set the attribute.
+    /// `torn` is what a crash during an earlier migration has left of the new state; only root can set the attribute.
     @Test(.enabled(if: geteuid() == 0), arguments: [nil, [], [3, 9]] as [[UInt8]?])
     func `the state of an earlier release is on disk in its new form when it has been read`(torn: [UInt8]?) throws {
         var former: ByteWriter = ByteWriter()

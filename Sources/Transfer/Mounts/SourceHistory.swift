@@ -58,7 +58,7 @@ package struct StepSources: Sendable {
 package struct SourceHistory: Sendable {
     /// The number of commands tracked per mount; the least recently run are dropped.
     static let commandsMax = 8
-    /// Format 3 has no builds and writes. Version 0.2.0 has written other data with the format 2.
+    /// Format 3 has no builds and writes, and version 0.2.0 has written other data with the format 2.
     private static let format: UInt8 = 4
 
     /// A step that has been given a directory, and has not started yet.
