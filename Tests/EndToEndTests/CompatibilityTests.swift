@@ -57,11 +57,11 @@ extension EndToEnd {
                 #expect(built.contains("using the built-in frontend"), "\(built)")
                 let typo = try await node.build(try workspace.context(floating + "RUNN x"), base: base).errors
                 #expect(typo.contains("did you mean RUN?") && typo.contains("not an allowed gateway"), "\(typo)")
-                // This image has no frontend in it, so the error shows that it was started.
+                // This image is no frontend, so the error shows that it was loaded.
                 let replaced = try await node.build(
                     try workspace.context("# syntax=127.0.0.1:1/allowed\n"), base: base,
                     ["--build-context", "127.0.0.1:1/allowed=oci-layout://\(base.directory):latest"])
-                #expect(replaced.errors.contains("exited without a result"), "\(replaced.errors)")
+                #expect(replaced.errors.contains("allowed has no capability"), "\(replaced.errors)")
             }
         }
 
