@@ -11,12 +11,12 @@ package enum GoldenTraces {
     }
 
     static let expected: [String: UInt64] = [
-        "scenario 1": 0x778B_58DC_CAE5_3221,
-        "scenario 2": 0x471E_ECFE_C40D_9556,
-        "script 3": 0xB1D8_403C_EC66_210B,
-        "rotations 3": 0xAAF3_5DF6_96EF_A672,
-        "script 4": 0x941F_FC76_44F0_0DBD,
-        "cachemap 5": 0xAA6E_A9A8_7774_F50C,
+        "scenario 1": 0x6D9F_5895_F2A4_34D9,
+        "scenario 2": 0xB9A5_1CCB_F8E8_3B0F,
+        "script 3": 0xDAEB_9D0F_6083_5866,
+        "rotations 3": 0x7FD2_C20A_4650_B460,
+        "script 4": 0x8249_FE73_68A4_0983,
+        "cachemap 5": 0x6227_BBCB_8574_FA4A,
     ]
 
     /// Runs all golden scenarios.
