@@ -28,7 +28,7 @@ struct ConversionTests {
     @Test(arguments: [
         (["*.log"], "a.log", true), (["*.log"], "a/b.log", false), (["*.log"], "/a.log", false),
         (["*.log"], ".", false),
-        (["*"], ".", true), (["*", "!a"], "b", false),
+        (["*"], ".", true), (["*", "!a"], "b", true), (["*", "!b/a"], "b", false), (["*", "!a"], ".", false),
     ])
     func `a path counts as ignored only if no exception can include it again`(
         excludes: [String], path: String, isIgnored: Bool
