@@ -44,6 +44,11 @@ extension EndToEnd {
                         """,
                     ])
                 let build = try await sandbox.begin("docker buildx bake --no-cache --metadata-file meta", in: context)
+                // The record of a short build is replicated in the background.
+                try await eventually("b has the records of the base image and the first target") {
+                    try FileManager.default.contentsOfDirectory(atPath: b.root + "/history/builds")
+                        .count { !$0.contains(".") } >= 2
+                }
                 switch fault {
                 case "killed": try await a.crash()
                 case "frozen": a.send(SIGSTOP)

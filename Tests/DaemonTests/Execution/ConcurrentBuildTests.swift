@@ -178,6 +178,9 @@ struct ConcurrentBuildTests {
 
     @Test func `a step waits for the only node that is large enough while that node is frozen`() async throws {
         try await withNodes([40, 400]) { cluster in
+            // A node's first build waits for the state of its peers.
+            let request = BuildRequest(reference: "first", session: cluster.session("s"))
+            try await cluster.nodes[0].builds.beginBuild(request).abandon(reason: "cancelled")
             var run: Run?
             try await cluster.nodes[1].whileFrozen {
                 run = try await Run([Self.hungry], of: cluster)
