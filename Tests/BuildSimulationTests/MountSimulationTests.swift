@@ -48,6 +48,12 @@ import Testing
         #expect(try outcome(script, .private, seed: 228_481_903).violations == [])
     }
 
+    /// The build is sent again as a new one would be, so only the executor knows why the first start has ended.
+    @Test func `a step that has lost its coordinator leaves nothing in its mount`() throws {
+        let script = "build:1 build:2/shop build:3/blog build:4 no-cache:2/shop@57 kill:2@61 kill:0@49"
+        #expect(try outcome(script, .private, seed: 49_730_485).violations == [])
+    }
+
     /// The first build keeps its branch from before the reset, and the last one shares a step with it.
     @Test func `a writer runs again on a branch that the build which missed its writes can use`() throws {
         let script =

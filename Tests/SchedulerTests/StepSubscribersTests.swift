@@ -13,6 +13,7 @@ import Testing
         #expect(subscribers.join() == 2)
         #expect(subscribers.leave(1, isLost: false) == .keepRunning)
         #expect(subscribers.leave(2, isLost: false) == .stop)
+        #expect(!subscribers.isInterrupted)
         #expect(subscribers.join() == nil)
     }
 
@@ -22,6 +23,7 @@ import Testing
         subscribers.started()
         #expect(subscribers.leave(1, isLost: true) == .startGracePeriod(2))
         #expect(subscribers.gracePeriodExpired(2) == .stop)
+        #expect(subscribers.isInterrupted)
         #expect(subscribers.join() == nil)
     }
 

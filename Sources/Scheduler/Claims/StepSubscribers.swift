@@ -19,6 +19,8 @@ package struct StepSubscribers: Sendable {
     private var hasStarted = false
     private var isSuperseded = false
     private var isStopped = false
+    /// Whether the step is being stopped although its last subscriber has not cancelled it.
+    package private(set) var isInterrupted: Bool = false
 
     package init() {}
 
@@ -41,24 +43,27 @@ package struct StepSubscribers: Sendable {
     /// `isLost` means that its connection broke before it cancelled the step.
     package mutating func leave(_ number: Int, isLost: Bool) -> Effect {
         guard waiting.remove(number) != nil, waiting.isEmpty else { return .keepRunning }
-        guard isLost, hasStarted, !isSuperseded else { return stop() }
+        guard isLost, hasStarted, !isSuperseded else { return stop(isInterrupted: isLost) }
         count += 1
         gracePeriod = count
         return .startGracePeriod(count)
     }
 
     /// Ends a grace period; it has no effect if a subscriber has joined since.
-    package mutating func gracePeriodExpired(_ number: Int) -> Effect { gracePeriod == number ? stop() : .keepRunning }
+    package mutating func gracePeriodExpired(_ number: Int) -> Effect {
+        gracePeriod == number ? stop(isInterrupted: true) : .keepRunning
+    }
 
     /// Records that another node runs the same step.
     ///
     /// Builds that fail over will find that run, so no grace period is needed.
     package mutating func superseded() -> Effect {
         isSuperseded = true
-        return waiting.isEmpty && !isStopped ? stop() : .keepRunning
+        return waiting.isEmpty && !isStopped ? stop(isInterrupted: true) : .keepRunning
     }
 
-    private mutating func stop() -> Effect {
+    private mutating func stop(isInterrupted: Bool) -> Effect {
+        self.isInterrupted = isInterrupted
         gracePeriod = nil
         isStopped = true
         return .stop

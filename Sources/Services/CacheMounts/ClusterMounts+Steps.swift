@@ -62,7 +62,7 @@ extension ClusterMounts: CacheMountProvider {
                 )
             }
         }
-        lease.abort = { [self] error in handle(.aborted(step: step, isInterrupted: isInterruption(error))) }
+        lease.abort = { [self] error in handle(.aborted(step: step, isInterrupted: isInterruption(error, context))) }
         lease.release = { [self, grants, unlocks] in
             for grant in grants { storage.stepEnded(in: grant.branch, text: grant.use.text) }
             await record(sources, in: grants, hasEnded: true)
@@ -84,11 +84,11 @@ extension ClusterMounts: CacheMountProvider {
     }
 
     /// Whether this node has ended a step for a reason that lies outside the step and its client.
-    private func isInterruption(_ error: any Error) -> Bool {
+    private func isInterruption(_ error: any Error, _ context: OperationContext) -> Bool {
         switch error as? OperationError {
         case .diskFull, .limitExceeded(.memory, _, _), .limitExceeded(.untrustedMemory, _, _): true
         case .limitExceeded(.disk(let limit), _, _): limit.isReducedByFullDisk
-        default: Task.isCancelled && (isDraining() || jobs.isStopped)
+        default: Task.isCancelled && (isDraining() || jobs.isStopped || context.isInterrupted())
         }
     }
 

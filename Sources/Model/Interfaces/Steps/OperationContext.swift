@@ -35,6 +35,8 @@ package struct OperationContext: Sendable {
     /// The sources to which its clients have proved their access; an ancestor's cache mount may derive from these.
     package var provenSources: Set<SourceID> = []
     package var mountRequirements = MountRequirements()
+    /// Whether a cancellation comes from the cluster, such as the loss of the coordinator, and not from a client.
+    package var isInterrupted: @Sendable () -> Bool = { false }
     /// Called when a step has its cache mounts, before its process starts; an error fails the step.
     ///
     /// `branches` is as in `StepStart`.

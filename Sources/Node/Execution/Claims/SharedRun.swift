@@ -51,6 +51,9 @@ final class SharedRun: Sendable {
         self.orphaned = orphaned
     }
 
+    /// See `StepSubscribers.isInterrupted`.
+    var isInterrupted: Bool { state.withLock(\.subscribers.isInterrupted) }
+
     /// The combined client sessions of all followers.
     var session: SharedSession {
         SharedSession { [weak self] in

@@ -161,6 +161,7 @@ package struct Executor: Sendable {
         runs.add(run, for: execution.scopedKey)
         var shared = execution
         if shared.session != nil { shared.session = run.session }
+        shared.isInterrupted = { run.isInterrupted }
         // Join before starting, because a run without followers is cancelled.
         guard let number = run.join(.init(execution, observer)) else { throw CancellationError() }
         jobs.start(name, for: .current) { [shared] in await perform(shared, claim, run) }

@@ -22,6 +22,8 @@ package struct StepRun: Sendable {
     private(set) var lineage: Lineage
     /// See `OperationContext.secretUse`.
     private(set) var secretUse = SecretUse()
+    /// See `OperationContext.isInterrupted`.
+    var isInterrupted: @Sendable () -> Bool
 
     init(_ request: StepRequest) {
         let keyInBuild = request.ignoresCache ? request.keyInBuild : nil
@@ -32,6 +34,7 @@ package struct StepRun: Sendable {
         inputs = request.inputs
         generation = request.generation
         lineage = request.lineage
+        isInterrupted = { [link = request.link] in link?.isLost ?? false }
     }
 
     package subscript<Value>(dynamicMember path: KeyPath<StepRequest, Value>) -> Value { request[keyPath: path] }
@@ -56,6 +59,7 @@ package struct StepRun: Sendable {
             session: session, build: request.build, log: observer.log, progress: observer.progress)
         context.ignoresCache = request.refreshes
         context.secretUse = secretUse
+        context.isInterrupted = isInterrupted
         context.provenSources = request.provenSources
         context.resetMounts = request.resetMounts
         context.mountRequirements = request.mountRequirements
