@@ -29,6 +29,24 @@ extension EndToEnd {
             }
         }
 
+        @Test func `a prune just after a cached build at another node finds nothing in use`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b"], in: workspace)
+                let (coordinator, holder) = try (cluster["a"], cluster["b"])
+                try await coordinator.drain([coordinator])
+                let context = try workspace.context(
+                    "FROM base AS one\nRUN echo 1 >/one\nFROM base\nCOPY --link --from=one /one /\nRUN echo 2 >/two")
+                for _ in 0..<2 { try await coordinator.mustBuild(context, base: cluster.base) }
+                let usage = ["du", "--format", "json"]
+                try #require(try await holder.command(usage).output.contains("echo 1"))
+                // A lease that is not released lasts 30 s.
+                try await eventually("the prune of all results", within: 15) {
+                    _ = try await coordinator.command(["prune", "--all"])
+                    return try await !holder.command(usage).output.contains("echo ")
+                }
+            }
+        }
+
         @Test func `every node says whose configuration has changed, until the change is undone`() async throws {
             try await withWorkspace { workspace in
                 let (key, file) = (try await TestCluster.writeKey(in: workspace), try workspace.write("", to: "a.toml"))
