@@ -112,6 +112,54 @@ extension EndToEnd {
             }
         }
 
+        @Test func `without a member that has root, a step may ignore a failed mknod, and root gets no such result`()
+            async throws
+        {
+            try await withWorkspace { workspace in
+                let base = try await BaseImage.make(in: workspace)
+                func context(_ tag: String) throws -> String {
+                    try workspace.context(
+                        """
+                        FROM base AS run
+                        RUN mknod /null c 1 3; echo \(tag) $(test -c /null && echo device || echo none) >/kind
+                        RUN cat /proc/sys/kernel/random/uuid >/run-id
+                        FROM scratch
+                        COPY --from=run /kind /run-id /
+                        """)
+                }
+                let (first, second) = (try context("first"), try context("second"))
+                let key = try await TestCluster.writeKey(in: workspace)
+                try await workspace.check(["chown", "-R", "4711", workspace.path])
+                let plain = try TestNode(
+                    "plain", in: workspace, keyFile: key, launcher: try await OrdinaryUser(in: workspace).launcher)
+                try await plain.start()
+                func files(at node: TestNode, _ more: [String] = []) async throws -> [String] {
+                    try await node.mustBuild(first, base: base, ["-o", first + ".out"] + more)
+                    return try ["kind", "run-id"].map { try workspace.text(of: "\(first).out/\($0)") }
+                }
+                let cache = workspace.path + "/cache"
+                let alone = try await files(at: plain, ["--cache-to", "type=local,mode=max,dest=\(cache)"])
+                #expect(alone[0] == "first none\n")
+                #expect(try await files(at: plain) == alone)
+
+                let root = try TestNode("root", in: workspace, join: [try await plain.peerAddress()], keyFile: key)
+                try await root.start()
+                try await root.waitForMember(plain.name, "alive")
+                try await plain.waitForMember(root.name, "alive")
+                let withRoot = try await files(at: root, ["--cache-from", "type=local,src=\(cache)"])
+                #expect(withRoot[0] == "first device\n")
+                #expect(try await files(at: plain) == withRoot)
+
+                // A member that is down still counts, also after a restart.
+                try await root.crash()
+                try await plain.crash()
+                try await plain.start()
+                let refusal = try await plain.build(second, base: base)
+                #expect(refusal.status == 1)
+                #expect(refusal.errors.contains("creates a device file"), "\(refusal)")
+            }
+        }
+
         /// Checks that steps which need more than a rootless node can do run on the other node, which also sends the
         /// result.
         private static func checkRefusals(

@@ -9,6 +9,7 @@ internal import OCI
 /// | Fact | Words 2 to 4 | Generation |
 /// | --- | --- | --- |
 /// | secret | those of `secretKey` | 0 |
+/// | made without root | those of `lacksRootKey` | 0 |
 /// | private source | its ID | 0 |
 /// | origin of a step | hash of the build, hash of the identity, Unix second; all 0 for any step | of the last revocation |
 /// | scope | hash of the scope | of the last revocation |
@@ -17,6 +18,7 @@ extension Lineage {
     package static let entryBytes = 48
 
     private static let secretKey = marker("secret")
+    private static let lacksRootKey: CacheKey = marker("made without root")
     private static let sourceTag = marker("private source").word(0)
     private static let originTag: UInt64 = 0x7062_2D6F_7269_6731
     private static let scopeTag: UInt64 = 0x7062_2D73_636F_7031
@@ -37,6 +39,7 @@ extension Lineage {
     package var encoded: [UInt8] {
         var facts = formerMountEntries
         if isSecret { facts[Self.secretKey] = 0 }
+        if lacksRoot { facts[Self.lacksRootKey] = 0 }
         for source in accessMark.sources { facts[CacheKey(words: [Self.sourceTag, source.high, source.low])] = 0 }
         for (origin, generation) in originGenerations { facts[Self.key(of: origin)] = generation }
         for run in runs {
@@ -77,6 +80,7 @@ extension Lineage {
             let entry = Run(key: key, generation: generation, id: Int64(bitPattern: try reader.read(UInt64.self)))
             switch entry.id == Run.deterministic ? key.word(0) : nil {
             case Self.secretKey.word(0), Self.unmarkedMountTag: markSecret()
+            case Self.lacksRootKey.word(0): lacksRoot = true
             case Self.sourceTag: add(AccessMark(sources: [SourceID(high: key.word(1), low: key.word(2))]))
             case Self.originTag where key == Self.key(of: .anyStep): add(.anyStep, generation: generation)
             case Self.originTag:

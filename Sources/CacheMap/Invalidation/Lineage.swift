@@ -42,6 +42,8 @@ package struct Lineage: Hashable, Sendable {
     ///
     /// The sources of its graph are not among them: a client must read those to derive the key.
     package private(set) var accessMark = AccessMark()
+    /// Whether one of the steps continued after a call that needs root had failed, so that root would give other files.
+    package var lacksRoot: Bool = false
     /// For each origin, the generation of the newest revocation that preceded its first step.
     private(set) var originGenerations: [Origin: Int64] = [:]
     /// The entries by which version 0.2.0 noted writes to cache mounts, with their generations; only it can read them.
@@ -61,13 +63,15 @@ package struct Lineage: Hashable, Sendable {
         replaceRuns(with: parts.flatMap(\.runs))
         for part in parts.dropFirst() {
             add(part.accessMark)
+            if part.lacksRoot { lacksRoot = true }
             originGenerations.merge(part.originGenerations, uniquingKeysWith: min)
             formerMountEntries.merge(part.formerMountEntries, uniquingKeysWith: min)
         }
     }
 
     package var isEmpty: Bool {
-        runs.isEmpty && accessMark == AccessMark() && originGenerations.isEmpty && formerMountEntries.isEmpty
+        runs.isEmpty && accessMark == AccessMark() && !lacksRoot && originGenerations.isEmpty
+            && formerMountEntries.isEmpty
     }
 
     /// Replaces the runs as `init(_:)` does, and keeps the other facts.

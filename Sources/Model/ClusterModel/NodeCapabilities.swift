@@ -20,6 +20,8 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
     package static let configurationChanged = NodeCapabilities(rawValue: 1 << 23)
     /// The node enforces egress lists, and has the recording proxy.
     package static let egressControl = NodeCapabilities(rawValue: 1 << 24)
+    /// The node runs in a user namespace.
+    package static let rootless: NodeCapabilities = NodeCapabilities(rawValue: 1 << 25)
     /// Steps on the node share its network or its processes.
     package static let noStepIsolation = NodeCapabilities(rawValue: 1 << 27)
     /// The node is reserved for untrusted builds, and gets no credentials for the pulls and pushes of other nodes.

@@ -132,6 +132,7 @@ package final class Node: Sendable {
             peers.maps,
             peers.keys,
             peers.stalls,
+            base.rootMembers,
             base.revoked,
             revocationGate,
             base.logins,

@@ -75,6 +75,7 @@ extension LiveVertex {
         var lineage = Lineage(merging: inherited)
         lineage.add(AccessMark(isSecret: isSecret, sources: Set(vertex.operation.privateProxies)))
         for read in reads { lineage.add(read.accessMark) }
+        if reads.contains(where: \.lacksRoot) { lineage.lacksRoot = true }
         return (lineage, Lineage(merging: reads))
     }
 }

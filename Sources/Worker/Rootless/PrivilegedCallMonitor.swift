@@ -1,13 +1,14 @@
 internal import CSeccomp
 internal import Files
 internal import Glibc
+internal import Interfaces
 internal import Isolation
 
 /// Detects when a step on a rootless node creates a device file or uses an unmapped ID.
 ///
 /// Such a call would fail here. A step that ignores the failure, as `cp -a` and many scripts do, would produce
-/// different files under the same cache key. A seccomp filter therefore intercepts the call, and the node aborts the
-/// step.
+/// different files under the same cache key. A seccomp filter therefore intercepts the call. The node aborts the step
+/// or, if no member has root, lets the call fail and marks the result (`Lineage.lacksRoot`).
 struct PrivilegedCallMonitor: Sendable {
     let listener: SeccompListener
     private let namespace: UserNamespace
@@ -22,8 +23,8 @@ struct PrivilegedCallMonitor: Sendable {
         self.namespace = namespace
     }
 
-    /// Handles an intercepted call; returns why the step cannot run here, or nil if the call would fail on any node.
-    func unavailableReason() -> String? {
+    /// Handles an intercepted call; returns why the step cannot run here, or nil if it continues.
+    func unavailableReason(failedCalls: FailedRootCalls?, warn: (String) -> Void) -> String? {
         guard let call = listener.next() else { return nil }
         let status = (FileDescriptor.text(at: "/proc/\(call.pid)/status") ?? "").split(separator: "\n")
         if status.contains("CapEff:\t0000000000000000") {
@@ -32,9 +33,16 @@ struct PrivilegedCallMonitor: Sendable {
         }
         let name = Self.calls.first { $0.architecture == call.architecture && $0.number == call.number }?.name ?? ""
         let program = status.first?.split(separator: "\t").last ?? "a program"
-        return name.hasPrefix("mknod")
+        let isDevice: Bool = name.hasPrefix("mknod")
+        let reason: String =
+            isDevice
             ? "\(program) creates a device file, which a rootless node cannot do"
             : "\(program) calls \(name) with an unmapped ID, and \(namespace.idLimitMessage)"
+        guard let failedCalls else { return reason }
+        if failedCalls.add() { warn(reason) }
+        // The kernel's own answers in a user namespace.
+        listener.fail(call, with: isDevice ? EPERM : EINVAL)
+        return nil
     }
 
     // MARK: Seccomp filter

@@ -129,7 +129,7 @@ final class StepContainer {
                 keeping: [root.path] + (mounts.mounts + specification.mounts).map(\.source),
                 nodeRoot: nested.isEmpty ? nil : configuration.root),
             nestedMounts: nested,
-            sharesPIDNamespace: specification.sharesPIDNamespace)
+            sharesPIDNamespace: specification.sharesPIDNamespace, failedRootCalls: request.context.failedRootCalls)
         return (run, specification)
     }
 

@@ -37,6 +37,8 @@ package struct OperationContext: Sendable {
     package var mountRequirements = MountRequirements()
     /// Whether a cancellation comes from the cluster, such as the loss of the coordinator, and not from a client.
     package var isInterrupted: @Sendable () -> Bool = { false }
+    /// Nil if a rootless node must abort a step at a call that needs root, because another member may have root.
+    package var failedRootCalls: FailedRootCalls?
     /// Called when a step has its cache mounts, before its process starts; an error fails the step.
     ///
     /// `branches` is as in `StepStart`.

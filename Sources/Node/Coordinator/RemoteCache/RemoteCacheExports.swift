@@ -283,10 +283,18 @@ extension RemoteCacheExports {
             let results = await imports.results(in: order.compactMap { views[$0] })
             imported.merge(results) { first, _ in first }
         }
+        if views.values.compactMap(\.result).contains(where: \.lineage.lacksRoot) {
+            build.progress.warn(
+                "exporting steps that ran without root",
+                "the cache omits the steps from a failed call that needs root onwards, because a builder with root "
+                    + "would give other files; remove that call, or build with root")
+        }
         var entries: [Entry] = []
         let timesAreUnique = views.values.allSatisfy { $0.vertex.producedOutputs.count <= 1 }
         for view in order.compactMap({ views[$0] }) {
             var entry = Entry(view: view, keys: VertexKeys.Keys())
+            // Without a key, the steps that follow it are left out too.
+            if let result = view.result, result.lineage.lacksRoot { continue }
             if view.isExported, let result = view.result ?? view.lazyResult ?? imported[view.id] {
                 entry.take(result, from: trees, everything: everything, timesAreUnique: timesAreUnique)
             }

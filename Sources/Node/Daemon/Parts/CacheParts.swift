@@ -35,7 +35,8 @@ struct CacheParts: Sendable {
         }
         records = RecordIndex(
             store: stores.records, snapshots: stores.snapshots, digests: peers.digests, invalidations: invalidations,
-            bucket: bucket, dialer: base.cluster, counters: base.counters, logger: logger)
+            bucket: bucket, dialer: base.cluster, rootMembers: base.rootMembers, counters: base.counters,
+            logger: logger)
         disk = GarbageCollector(
             settings.disk, at: stores.root, logger: logger, meters: base.counters.meters, scopes: settings.scopes,
             layerBytes: { stores.snapshots.totals.bytes }, disk: { FileSystem.space(at: stores.root) },

@@ -7,6 +7,7 @@ internal import Interfaces
 internal import Logging
 internal import Login
 internal import Tasks
+internal import Worker
 
 /// The first parts of a node: its root directory, its links to peers, and who may use it.
 struct ClusterParts: Sendable {
@@ -22,6 +23,7 @@ struct ClusterParts: Sendable {
     let claimClient: ClaimClient
     /// Nil without seeds.
     let seedTimeout: Duration?
+    let rootMembers: RootMembers
     let revoked: RevokedIdentities
     let logins: LoginService
     let signIns: SignInService
@@ -42,6 +44,9 @@ struct ClusterParts: Sendable {
         claims = ClaimServer { await cluster.waitAfterPause() }
         claimClient = ClaimClient(claimServer: claims, dialer: cluster, logger: logger)
         seedTimeout = settings.cluster.join.isEmpty ? nil : settings.cluster.seedTimeout
+        rootMembers = RootMembers(
+            selfID: root.selfID, isRootless: ContainerExecutor.isRootless, path: root.path + "/root-members.json",
+            seedTimeout: seedTimeout, logger: logger)
         revoked = try RevokedIdentities(
             maps: peers.maps, authenticatesClients: settings.api.authenticatesClients,
             seedTimeout: seedTimeout ?? .zero, remembersPeers: !peers.remembered.isEmpty, logger: logger)

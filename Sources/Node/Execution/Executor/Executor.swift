@@ -251,6 +251,7 @@ package struct Executor: Sendable {
     ) async throws -> StepRequest.Outcome {
         var execution = execution
         execution.begin(with: records.invalidations.table)
+        if !records.mayHaveRootMember { execution.failedRootCalls = FailedRootCalls() }
         let lost = try await waiting.arriving(execution) {
             try await Span.around("fetch inputs") { try await runner.fetchInputs(of: &execution, in: held, observer) }
         }
@@ -295,6 +296,7 @@ package struct Executor: Sendable {
         let (key, now) = (execution.commonKey ?? execution.key, clock.unixNanoseconds)
         let scope = execution.build.scope
         var lineage = execution.lineage
+        if let calls = execution.failedRootCalls, !calls.isEmpty { lineage.lacksRoot = true }
         lineage.add(execution.secretUse.received)
         lineage.add(execution.secretUse.receivedProducers, after: execution.revocationGeneration)
         if var run = execution.operation.run(of: key, generation: execution.generation, endedAt: now) {

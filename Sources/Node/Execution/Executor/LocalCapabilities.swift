@@ -36,6 +36,7 @@ package final class LocalCapabilities: NodeComponent {
     package static func detect(_ devices: CDIDeviceCache) -> NodeCapabilities {
         NodeCapabilities(emulators: Emulation.architectures).union(devices.devices.isEmpty ? [] : .devices)
             .union(ContainerExecutor.canControlEgress ? .egressControl : [])
+            .union(ContainerExecutor.isRootless ? .rootless : [])
             .union(.amd64(level: NativePlatforms.amd64Level))
             .union(NativePlatforms.runs32BitPrograms ? [] : .no32BitPrograms)
     }

@@ -24,6 +24,8 @@ package struct StepRun: Sendable {
     private(set) var secretUse = SecretUse()
     /// See `OperationContext.isInterrupted`.
     var isInterrupted: @Sendable () -> Bool
+    /// See `OperationContext.failedRootCalls`.
+    var failedRootCalls: FailedRootCalls?
 
     init(_ request: StepRequest) {
         let keyInBuild = request.ignoresCache ? request.keyInBuild : nil
@@ -60,6 +62,7 @@ package struct StepRun: Sendable {
         context.ignoresCache = request.refreshes
         context.secretUse = secretUse
         context.isInterrupted = isInterrupted
+        context.failedRootCalls = failedRootCalls
         context.provenSources = request.provenSources
         context.resetMounts = request.resetMounts
         context.mountRequirements = request.mountRequirements

@@ -23,6 +23,7 @@ package final class RecordIndex: RecordProvider {
     private let snapshots: SnapshotStore
     private let digests: CacheMapShell
     private let dialer: any PeerDialer
+    private let rootMembers: RootMembers
     private let counters: RuntimeCounters
     /// The node's metrics.
     package var meters: MetricCounters { counters.meters }
@@ -44,8 +45,10 @@ package final class RecordIndex: RecordProvider {
 
     package init(
         store: RecordStore, snapshots: SnapshotStore, digests: CacheMapShell, invalidations: Invalidations,
-        bucket: (any CacheBucket)?, dialer: any PeerDialer, counters: RuntimeCounters, logger: Logger
+        bucket: (any CacheBucket)?, dialer: any PeerDialer, rootMembers: RootMembers, counters: RuntimeCounters,
+        logger: Logger
     ) {
+        self.rootMembers = rootMembers
         self.bucket = bucket
         self.store = store
         self.snapshots = snapshots
@@ -78,10 +81,13 @@ package final class RecordIndex: RecordProvider {
         return record.isBuildSpecific || isValid(found, in: record.scope) ? found : nil
     }
 
+    package var mayHaveRootMember: Bool { rootMembers.mayExist }
+
     /// Whether none of the runs that a record relies on was refreshed or revoked, as seen from `scope`.
     ///
     /// A record under the key of one build (`StepRequest.keyInBuild`) is exempt: that build needs it after a failover.
     package func isValid(_ record: FoundRecord, in scope: CacheScope) -> Bool {
+        if record.result.lineage.lacksRoot || record.reads.lacksRoot, mayHaveRootMember { return false }
         let table = invalidations.table
         return table.isValid(record.result.lineage, in: scope) && table.isValid(record.reads, in: scope)
     }

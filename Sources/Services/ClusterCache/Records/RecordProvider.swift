@@ -19,6 +19,8 @@ package protocol RecordProvider: Sendable {
     ) async -> FoundRecord?
     func confirm(_ key: CacheKey, at peer: PeerID) async -> FoundRecord?
     func isValid(_ record: FoundRecord, in scope: CacheScope) -> Bool
+    /// See `RootMembers.mayExist`.
+    var mayHaveRootMember: Bool { get }
 
     func add(_ record: FoundRecord, key: CacheKey, aliases: [CacheKey], cost: Double, name: String) async throws
     func add(keyOnly records: [(record: FoundRecord, name: String)]) async throws
@@ -34,4 +36,6 @@ extension RecordProvider {
     package func takeQueriedPeers(of owner: String) -> Set<PeerID> { [] }
 
     package var bucket: (any CacheBucket)? { nil }
+
+    package var mayHaveRootMember: Bool { true }
 }

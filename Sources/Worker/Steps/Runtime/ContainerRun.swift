@@ -25,6 +25,8 @@ struct ContainerRun {
     var nestedMounts: NestedMounts
     /// Whether the container is in the node's PID namespace, so that its processes do not end with the first one.
     var sharesPIDNamespace = false
+    /// See `OperationContext.failedRootCalls`.
+    var failedRootCalls: FailedRootCalls?
 
     private static let pieceBytes = 64 << 10
     /// The most reads of a stream after the exit: more than a pipe holds, but a process elsewhere may keep writing.
@@ -158,7 +160,9 @@ struct ContainerRun {
             }
             if requests[processIndex].revents != 0 { break }
             if requests[watchIndex].revents & readable != 0 {
-                unavailableReason = watch?.unavailableReason()
+                unavailableReason = watch?.unavailableReason(failedCalls: failedRootCalls) { reason in
+                    log.write(2, Array("peerbuild: warning: \(reason); such calls fail\n".utf8)[...])
+                }
             } else if requests[watchIndex].revents != 0 {
                 requests[watchIndex].fd = -1
             }
