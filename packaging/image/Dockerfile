@@ -5,7 +5,7 @@ ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 RUN --network=none --mount=source=peerbuild.deb,target=/tmp/peerbuild.deb \
     dpkg --log=/dev/null --install /tmp/peerbuild.deb \
     && rm -f /var/log/alternatives.log \
-    && mkdir -p /usr/libexec/peerbuild && ln -s ../../bin/peerbuild /usr/libexec/peerbuild/buildkitd \
+    && ln -sf peerbuild /usr/bin/buildkitd \
     && ln -sf peerbuild /usr/bin/buildctl
 # What jobs expect of BuildKit's image, which is based on Alpine; docs/dev/job-image.md has the list.
 RUN --network=none for name in $(busybox --list); do \
@@ -17,7 +17,7 @@ RUN --network=none for name in $(busybox --list); do \
     && ln -s certs/ca-certificates.crt /etc/ssl/cert.pem \
     && mkdir -p /etc/buildkit/cdi /etc/cdi /run/cdi
 COPY --chmod=755 entrypoint /usr/bin/peerbuild-entrypoint
-COPY --chmod=755 apk buildctl-daemonless.sh buildkitd /usr/bin/
+COPY --chmod=755 apk buildctl-daemonless.sh /usr/bin/
 # `peerbuild build` without a node keeps its cache on the volume, apart from that of a node.
 ENV XDG_STATE_HOME=/var/lib/peerbuild/embedded
 LABEL org.opencontainers.image.title=PeerBuild org.opencontainers.image.licenses=Apache-2.0

@@ -25,6 +25,11 @@ struct LoadedConfiguration {
 
     var warnings: [String] { values.warnings }
 
+    mutating func replaceRoot(with root: String, warning: String) {
+        configuration.root = root
+        values.warnings.append(warning)
+    }
+
     /// Parses the values, adds the defaults and checks the rules that involve several settings.
     ///
     /// - Throws: an error that lists all problems.

@@ -43,10 +43,15 @@ struct NodeCommand: AsyncParsableCommand {
             SettingValues.files(config, environment: environment)
                 ?? ConfigurationFile.defaultPaths(environment: environment, asBuildkitd: asBuildkitd)
         }
-        let loaded = try load(
+        var loaded: LoadedConfiguration = try load(
             environment: environment, defaultFiles: files, inherited: inherited.addresses.map(\.description),
             as: buildkitd)
-        if buildkitd != nil { BuildkitdArguments.createDirectories(for: loaded.configuration.api.addresses) }
+        if buildkitd != nil {
+            if let other = ContainerRoot.replacement(for: loaded.configuration.root) {
+                loaded.replaceRoot(with: other.root, warning: other.warning)
+            }
+            BuildkitdArguments.createDirectories(for: loaded.configuration.api.addresses)
+        }
         try await Self.serve(loaded, from: sources, inherited: inherited)
     }
 
