@@ -224,6 +224,7 @@ struct HistoryTests {
     @Test func `an image digest is not mistaken for a host with credentials`() {
         let image = "oci-layout://layouts@\(Digest.of([1]))"
         #expect(SecretRedaction.redactingSecrets(["context:base": image]) == ["context:base": image])
+        #expect(SecretRedaction.redactingSecrets(["a:HTTP_PROXY": "u:p@proxy"]) == ["a:HTTP_PROXY": "xxxxx@proxy"])
     }
 
     @Test func `tokens, URL credentials and cache secrets are redacted from build records`() {

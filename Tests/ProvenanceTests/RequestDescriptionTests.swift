@@ -19,6 +19,13 @@ import Testing
         #expect(request.request == .init(frontend: "dockerfile.v0"))
     }
 
+    @Test(arguments: [("http://u:p@proxy:1", "http://xxxxx:xxxxx@proxy:1"), ("u:p@proxy:1", "xxxxx:xxxxx@proxy:1")])
+    func `the password of a proxy is masked`(given: String, recorded: String) {
+        let request = RequestDescription(
+            frontend: "x", attributes: ["build-arg:https_proxy": given], sources: ProvenanceSources())
+        #expect(request.request.args == ["build-arg:https_proxy": recorded])
+    }
+
     @Test func `the context can use a different option key`() {
         let request = RequestDescription(
             frontend: "x", attributes: ["contextkey": "main", "main": "https://host/a.tar", "context": "b"],

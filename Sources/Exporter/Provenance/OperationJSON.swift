@@ -22,10 +22,10 @@ enum OperationJSON {
             if let address = source.attrs["git.fullurl"] { source.attrs["git.fullurl"] = Redaction.address(address) }
             operation.op = .source(source)
         } else if case .exec(var exec)? = operation.op, exec.meta.hasProxyEnv {
-            exec.meta.proxyEnv.httpProxy = Redaction.address(exec.meta.proxyEnv.httpProxy)
-            exec.meta.proxyEnv.httpsProxy = Redaction.address(exec.meta.proxyEnv.httpsProxy)
-            exec.meta.proxyEnv.ftpProxy = Redaction.address(exec.meta.proxyEnv.ftpProxy)
-            exec.meta.proxyEnv.allProxy = Redaction.address(exec.meta.proxyEnv.allProxy)
+            exec.meta.proxyEnv.httpProxy = Redaction.proxy(exec.meta.proxyEnv.httpProxy)
+            exec.meta.proxyEnv.httpsProxy = Redaction.proxy(exec.meta.proxyEnv.httpsProxy)
+            exec.meta.proxyEnv.ftpProxy = Redaction.proxy(exec.meta.proxyEnv.ftpProxy)
+            exec.meta.proxyEnv.allProxy = Redaction.proxy(exec.meta.proxyEnv.allProxy)
             operation.op = .exec(exec)
         }
         return try node(of: operation).moving(operations, into: "Op").mappingMembers { name, value in

@@ -77,6 +77,8 @@ extension RecordedBuild {
         options = (request.request.args ?? [:]).filter { !Self.isChosenByCaller($0.key) }
         for (key, value) in options where key.hasPrefix("context:") { options[key] = SourcePin.withoutMask(value) }
         let address = request.configSource.uri ?? options["context"] ?? ""
+        // Its password is masked.
+        for (key, value) in options where Redaction.isProxy(key) && value.contains("@") { options[key] = nil }
         options["context"] = nil
         context = address.isEmpty || address.hasPrefix(Self.upload) ? nil : SourcePin.withoutMask(address)
         filename = request.configSource.path ?? options["filename"] ?? "Dockerfile"

@@ -18,4 +18,14 @@ package enum Redaction {
         let masked = parts.map { $0.isEmpty ? "" : mask }.joined(separator: ":")
         return "\(text[..<scheme.upperBound])\(masked)\(rest[at...])"
     }
+
+    /// Like `address`, for that of a proxy, which may lack its scheme.
+    static func proxy(_ text: String) -> String {
+        text.firstRange(of: "://") == nil ? String(address("://" + text).dropFirst("://".count)) : address(text)
+    }
+
+    /// Whether an option of a frontend is the address of a proxy.
+    static func isProxy(_ option: String) -> Bool {
+        option.hasPrefix("build-arg:") && option.lowercased().hasSuffix("_proxy")
+    }
 }

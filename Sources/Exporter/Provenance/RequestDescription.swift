@@ -66,6 +66,7 @@ package struct RequestDescription: Sendable, Hashable, Codable {
         for (key, value) in attributes where !Self.omits(key) {
             let isAddress = key == contextKey || key.hasPrefix("context:") || key == "vcs:source"
             options[key] = isAddress ? Redaction.address(value) : value
+            if Redaction.isProxy(key) { options[key] = Redaction.proxy(value) }
         }
         if let context = options.removeValue(forKey: contextKey), !context.isEmpty {
             configSource = Self.source(context, in: sources)

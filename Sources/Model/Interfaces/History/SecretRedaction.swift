@@ -16,6 +16,8 @@ package enum SecretRedaction {
                 kept[name] = mask
             } else if name == "cache-imports" || name == "cache-from" {
                 kept[name] = cacheOptions(value)
+            } else if name.lowercased().hasSuffix("_proxy"), !value.contains("://") {
+                kept[name] = String(redactingCredentials("://" + value).dropFirst("://".count))
             } else {
                 kept[name] = redactingCredentials(value)
             }
