@@ -434,8 +434,8 @@ let package = Package(
             "ControlAPITests",
             [
                 "Admission", "Authorization", "CacheMap", "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection",
-                "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Tasks",
-                "Telemetry", grpcCore, logging, protobuf,
+                "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SeedFixtures", "SourcePolicies",
+                "Tasks", "Telemetry", grpcCore, logging, protobuf,
             ]),
         tests(
             "DaemonTests",

@@ -37,9 +37,8 @@ internal import Testing
         defer { try? FileManager.default.removeItem(atPath: home) }
         try file?.write(toFile: home + "/.docker/config.json", atomically: false, encoding: .utf8)
         var warnings: [String] = []
-        let config = DockerConfig(environment: ["HOME": home, "DOCKER_CONFIG": "", "DOCKER_AUTH_CONFIG": variable]) {
-            warnings.append($0)
-        }
+        let environment = ["HOME": home, "DOCKER_CONFIG": "", "DOCKER_AUTH_CONFIG": variable]
+        let config = try DockerConfig(environment: environment) { warnings.append($0) }
         return (try await config.credentials(forHost: "r")?.username, warnings)
     }
 
@@ -52,9 +51,15 @@ internal import Testing
         #expect(try await Self.load(file: file) == (nil, []))
     }
 
+    @Test func `a config.json that is not text is an error, and does not count as absent`() async {
+        let error = await #expect(throws: (any Error).self) { try await Self.load(file: "{\0}\0") }
+        #expect(error.map { "\($0)" }?.contains("config.json:1: the line has a NUL") == true)
+    }
+
     @Test(arguments: [
         file + "\n" + variable, file + "}", #"{"Auths": {"r": {"Username": "file", "Password": "p"}}}"#,
         #"{"auths": {"r": {"auth": "ZmlsZ\nTpw"}}}"#,
+        #"{"auths": {"r": {"auth": "ZmlsZTpw"}, "r/team": {"auth": "ZW52OnA="}}}"#,
     ])
     func `config.json is read as leniently as by Go`(file: String) async throws {
         #expect(try await Self.load(file: file) == ("file", []))

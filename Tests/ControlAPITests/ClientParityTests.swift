@@ -1,11 +1,10 @@
 import ClusterModel
 import Foundation
 import Interfaces
-import Synchronization
 import Testing
 
 /// Gives the same command lines to stock buildx and to `peerbuild build`, and compares what a node gets from them.
-@Suite(.enabled(if: buildx != nil && peerbuild != nil, "it needs buildx and peerbuild"), .timeLimit(.minutes(8)))
+@Suite(.enabled(if: ClientSandbox.isAvailable, "it needs buildx and peerbuild"), .timeLimit(.minutes(8)))
 struct ClientParityTests {
     private static let auth = Data("ada:word".utf8).base64EncodedString()
 
@@ -37,10 +36,18 @@ struct ClientParityTests {
             "--cache-from type=registry,ref=a", "--cache-to type=inline", "--cache-to registry.test/a",
             "--cache-to type=registry,ref=a,mode=max", "--provenance=false", "--provenance mode=max", "--sbom=true",
             "--attest type=sbom,generator=scanner", "--attest type=provenance,disabled=true",
+            "--provenance mode=max,disabled=true", "--cache-to registry.test/a,registry.test/b",
+            "--cache-from type=gha --cache-to type=gha", "-o out/arch=amd64", "--secret id=token,env=,src=token",
+            "--build-context a=oci-layout://layout", "--build-context a=oci-layout://layout:first",
+            "--build-context a=oci-layout://layout:first@sha256:\(String(repeating: "2", count: 64))",
         ].map { "BUILD \($0) ." } + [
             "SOURCE_DATE_EPOCH=7 BUILD .", "SOURCE_DATE_EPOCH=7 BUILD --build-arg SOURCE_DATE_EPOCH=8 .",
             "DOCKER_DEFAULT_PLATFORM=linux/arm64 BUILD .", "BUILD other", "BUILD -f - . <other/Dockerfile",
             "BUILD https://git.test/a.git#main:app", "BUILD -f b/Dockerfile https://git.test/a.git",
+            "ssh-agent sh -c 'BUILD deploy@git.test:a.git'", "BUILD github.com/org/app", "BUILD github.com/org/app/sub",
+            "BUILDX_GIT_LABELS=1 BUILD github.com/org/app/sub", "BUILDX_GIT_INFO=0 BUILD github.com/org/app",
+            "BUILDX_GIT_LABELS=full BUILDX_GIT_CHECK_DIRTY=1 BUILD -f github.com/org/app/sub/Dockerfile github.com/org/app",
+            "EXPERIMENTAL_BUILDKIT_SOURCE_POLICY=policy.json BUILD .",
             "ACTIONS_RUNTIME_TOKEN=t ACTIONS_CACHE_URL=https://cache.test/ BUILD --cache-from type=gha,scope=a .",
             #"DOCKER_AUTH_CONFIG='{"auths":{"registry.test":{"auth":"\#(auth)"}}}' BUILD ."#,
         ]
@@ -55,41 +62,22 @@ struct ClientParityTests {
         ].map { "echo '\($0)' >.docker/config.json; BUILD --build-arg no_proxy=own ." }
 
     @Test func `both clients send equal requests, and give equal answers in the session`() async throws {
-        let seen = Seen()
-        let backend = RecordingBackend(
-            .init(frontend: { build, name, attributes in
-                let facts = try await Self.facts(of: build.request, frontend: name, attributes)
-                seen.facts.withLock { $0 = facts }
-                throw BuildError("recorded")
-            }))
-        try await Harness.run(backend) { harness in
-            let address = "unix://" + harness.socket
-            let (buildx, peerbuild) = (try #require(buildx), try #require(peerbuild))
-            _ = try await Self.run(
+        try await ClientSandbox.with(observing: Self.facts) { sandbox in
+            try await sandbox.run(
                 """
-                mkdir -p other bin .docker; echo 'FROM scratch' >Dockerfile; printf s3cret >token
+                mkdir other bin; printf s3cret >token
                 echo 'FROM other' | tee other/Dockerfile >other/named.Dockerfile
                 printf '#!/bin/sh\\necho %s\\n' "'"'{"Username":"helper","Secret":"word"}'"'" >bin/docker-credential-test
-                chmod +x bin/*; \(buildx) create --driver remote --name peer \(address)
-                """, harness)
-            for line in Self.lines {
-                var results: [Set<String>] = []
-                for client in ["\(buildx) build --builder peer", "\(peerbuild) build --addr \(address)"] {
-                    seen.facts.withLock { $0 = [] }
-                    let output = try await Self.run(
-                        "rm -f .docker/config.json; " + line.replacing("BUILD ", with: client + " "), harness)
-                    results.append(seen.facts.withLock { $0 })
-                    #expect(results.last != [], "\(line): \(client) has not built: \(output)")
-                }
-                let (theirs, ours) = (results[0].subtracting(results[1]), results[1].subtracting(results[0]))
-                let isEqual = theirs.isEmpty && ours.isEmpty
-                #expect(isEqual, "\(line): only buildx has \(theirs.sorted()), only peerbuild \(ours.sorted())")
-            }
+                echo '{"rules": [{"action": "DENY", "selector": {"identifier": "docker-image://*"}}]}' >policy.json
+                mkdir -p layout/blobs github.com/org/app/sub; echo '{"imageLayoutVersion": "1.0.0"}' >layout/oci-layout
+                entry() { printf '{"digest": "sha256:%064d", "annotations": {"org.opencontainers.image.ref.name": "%s"}}' $*; }
+                echo "{\\"manifests\\": [$(entry 1 first), $(entry 2 latest)]}" >layout/index.json
+                (cd github.com/org/app; cp ../../../Dockerfile .; cp Dockerfile sub; git init -q; git add Dockerfile
+                    git -c user.name=a -c user.email=a@b.test commit -qm a; git remote add origin https://a:b@git.test/app)
+                chmod +x bin/*
+                """)
+            for line in Self.lines { try await sandbox.compare("rm -f .docker/config.json; " + line) }
         }
-    }
-
-    private final class Seen: Sendable {
-        let facts = Mutex<Set<String>>([])
     }
 
     /// Describes a request and its session, without what names a client's own state.
@@ -104,11 +92,14 @@ struct ClientParityTests {
         for (key, value) in attributes
         where !key.contains(/^(sharedkey:|local-sessionid:|cache-imports$|cache-from$|peerbuild\.refuse-policy$)/) {
             if key == "dockerfilekey", attributes["context"] == nil { continue }
+            // The ID of a layout's store is random.
+            let value = value.replacing(/^oci-layout:\/\/\w+/, with: "oci-layout://STORE")
             facts.append("\(key)=\(key.hasPrefix("attest:") ? value.replacing(/^type=\w+,?/, with: "") : value)")
         }
         facts += request.exporters.map { "output \($0.type) \(text($0.attributes))" }
         facts += request.cacheImports.map { "import \($0.type) \(text($0.attributes))" }
         facts += request.cacheExports.map { "export \($0.type) \(text($0.attributes))" }
+        facts.append("policies \(request.sourcePolicies)")
         let session = try #require(request.session)
         for id in ["token", "SET"] {
             facts.append(
@@ -124,25 +115,4 @@ struct ClientParityTests {
         }
         return Set(facts + ["dockerfile " + String(decoding: sink.files[name] ?? [], as: UTF8.self)])
     }
-
-    private static func run(_ script: String, _ harness: Harness) async throws -> String {
-        let (process, directory) = (Process(), harness.directory)
-        process.executableURL = URL(filePath: "/bin/sh")
-        process.arguments = ["-c", "exec </dev/null >output 2>&1; " + script]
-        process.currentDirectoryURL = URL(filePath: directory)
-        process.environment = [
-            "HOME": directory, "PATH": directory + "/bin:/usr/bin:/bin", "SET": "value", "EMPTY": "",
-            "BUILDX_NO_DEFAULT_ATTESTATIONS": "1", "BUILDKIT_PROGRESS": "plain", "PEERBUILD_CONTEXT_DIR": "/dev/null",
-        ]
-        try await withCheckedThrowingContinuation { (continuation: CheckedContinuation<Void, any Error>) in
-            process.terminationHandler = { _ in continuation.resume() }
-            do { try process.run() } catch { continuation.resume(throwing: error) }
-        }
-        return try String(contentsOfFile: directory + "/output", encoding: .utf8)
-    }
 }
-
-private let buildx = ProcessInfo.processInfo.environment["PEERBUILD_TEST_BUILDX"]
-/// The executable that was built beside the tests.
-private let peerbuild = [URL(filePath: CommandLine.arguments[0]).deletingLastPathComponent().path + "/peerbuild"]
-    .first(where: FileManager.default.isExecutableFile(atPath:))

@@ -8,6 +8,9 @@ final class MemorySink: DirectorySink {
     /// The content of the files, by path.
     var files: [String: [UInt8]] { state.withLock { $0.files } }
 
+    /// The paths of all entries.
+    var paths: [String] { state.withLock { $0.entries.map { String(decoding: $0.path, as: UTF8.self) } } }
+
     func receive(_ entries: [ListedEntry]) {
         let wanted = entries.indices.filter { if case .file = entries[$0].kind { true } else { false } }
         state.withLock { $0 = (entries, wanted, [:]) }

@@ -120,6 +120,9 @@ extension EndToEnd {
                 let broken = try workspace.context("FROM base\r\nRUN exit 3\r\nCMD last\r\n")
                 let excerpt = try await node.build(broken, base: base).errors
                 #expect(excerpt.contains("   2 | >>> RUN exit 3\n   3 |     CMD last\n"), "\(excerpt)")
+                let imageID = try workspace.write("sha256:earlier", to: "image-id")
+                #expect(try await node.build(broken, base: base, ["--iidfile", imageID]).status == 1)
+                #expect(!FileManager.default.fileExists(atPath: imageID))
                 #expect(try await node.build(broken, base: base, ["--check"]).status == 1)
                 try await node.mustBuild(broken, base: base, ["--call", "check,ignorestatus=true"])
             }

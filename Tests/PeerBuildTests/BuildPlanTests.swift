@@ -107,6 +107,7 @@ internal import Testing
         ["-f", "/no/such/file", "/tmp"], ["-f", "-", "-"], ["--ssh", "default=/etc/hostname", "/tmp"],
         ["--build-context", "x", "/tmp"], ["--cache-to", "type=local,dest=/dev/null", "/tmp"],
         ["--build-context", "x=oci-layout:///no/layout", "/tmp"], ["-o", "-", "-o", "type=oci,dest=-", "/tmp"],
+        ["--secret", "id=neither", "/tmp"], ["-f", "/etc/hostname", "-"],
     ])
     func `invalid flags, missing files and conflicting outputs are rejected`(arguments: [String]) {
         #expect(throws: CommandError.self) { try Self.plan(arguments) }
@@ -196,6 +197,12 @@ internal import Testing
         let path = try #require(flags[1].split(separator: "=").last)
         #expect(text.contains("\(path): cannot be written: "))
         #expect(["No such file", "Is a directory", "Not a directory"].contains { text.contains($0) }, "\(text)")
+    }
+
+    @Test func `the token of GitHub's cache goes to the server that the flag names`() throws {
+        let flags = ["--cache-to", "type=gha,version=2,url=https://own,token=t", "/tmp"]
+        let request = try Self.plan(flags, environment: ["ACTIONS_RESULTS_URL": "https://results"]).request
+        #expect(request.cacheExports.map(\.attributes) == [["version": "2", "url": "https://own", "token": "t"]])
     }
 
     @Test func `type cacheonly has no exporter`() throws {

@@ -1,6 +1,7 @@
 internal import ArgumentParser
 internal import Client
 internal import Exporters
+internal import Files
 internal import Foundation
 internal import GoFormats
 
@@ -28,7 +29,8 @@ struct BuildCommand: AsyncParsableCommand {
             temporaryDirectory: scratch.make,
             remoteDockerfile: try await RemoteDockerfile.download(options.file))
         var plan = try BuildPlan(options, system)
-        plan.add(BuildRunner.credentials(environment))
+        plan.add(try BuildRunner.credentials(environment))
+        try plan.addGit(context: options.context, environment)
         try plan.requireDockerfile()
         try plan.rejectArchiveOnTerminal()
         var request = plan.request
@@ -38,6 +40,12 @@ struct BuildCommand: AsyncParsableCommand {
         let runner = BuildRunner(
             node: node, environment: environment, progress: isQuiet ? .quiet : options.progress, detaches: detach,
             summarises: try !detach && options.frontendCall == nil && !request.isDryRun)
+        // After a failure, a script must not find the ID of an earlier image.
+        if let file = options.imageIDFile, !request.isInternal,
+            stat.of(file, followingLinks: false)?.fileType == S_IFREG
+        {
+            unlink(file)
+        }
         let outcome = try await runner.run(request)
         try report(outcome, of: request)
         reportSavedImages(outcome, of: request)

@@ -105,7 +105,7 @@ struct BuildRunner {
     }
 
     /// Reads the Docker CLI's registry credentials.
-    static func credentials(_ environment: [String: String]) -> DockerConfig {
-        DockerConfig(environment: environment) { Terminal.printError("warning: \($0)") }
+    static func credentials(_ environment: [String: String]) throws -> DockerConfig {
+        try DockerConfig(environment: environment) { Terminal.printError("warning: \($0)") }
     }
 }

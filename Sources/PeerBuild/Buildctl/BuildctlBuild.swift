@@ -5,7 +5,6 @@ internal import GoFormats
 internal import LLB
 internal import OCI
 internal import SwiftProtobuf
-internal import TextFiles
 
 /// `buildctl build`.
 struct BuildctlBuild: AsyncParsableCommand {
@@ -52,7 +51,7 @@ struct BuildctlBuild: AsyncParsableCommand {
         try plan.rejectArchiveOnTerminal()
         for warning in plan.warnings { Terminal.printError("warning: \(warning)") }
         var request = plan.request
-        request.credentials = BuildRunner.credentials(environment)
+        request.credentials = try BuildRunner.credentials(environment)
         let reference = ClientBuild.randomID()
         request.reference = reference
         // As in buildctl, `auto` gives way to BUILDKIT_PROGRESS.
@@ -108,8 +107,13 @@ extension BuildPlan {
             request.layouts[id] = directory
         }
         for text in options.secret { try addSecret(text, system) }
-        // Every socket is forwarded unchanged, which is what `raw` asks for.
-        for text in options.ssh { try addAgent(text.replacing(#/,raw=\w+/#, with: ""), system) }
+        for text in options.ssh {
+            try addAgent(text.replacing(#/,raw=\w+/#, with: ""), system)
+            guard let raw = text.firstMatch(of: #/,raw=(\w+)/#), BuildxSyntax.boolean(String(raw.1)) ?? false else {
+                continue
+            }
+            request.rawSSHAgents.insert(String(text.prefix { $0 != "=" }))
+        }
         // Unlike buildx, buildctl does not send the job's AWS credentials to the node.
         var withoutAWS = system
         withoutAWS.environment = system.environment.filter { !$0.key.hasPrefix("AWS_") }
@@ -121,7 +125,9 @@ extension BuildPlan {
         request.entitlements = options.allow
         request.usesProxyNetwork = options.proxyNetwork
         try checkEntitlements()
-        if !options.sourcePolicyFile.isEmpty { try addSourcePolicy(at: options.sourcePolicyFile) }
+        if !options.sourcePolicyFile.isEmpty {
+            try addSourcePolicy(at: options.sourcePolicyFile, origin: "--source-policy-file")
+        }
         if !options.registryAuthTlscontext.isEmpty {
             warnings.append(
                 "--registry-auth-tlscontext has no effect, because the node requests the tokens; "
@@ -151,24 +157,5 @@ extension BuildPlan {
             definition.metadata[Digest.of([UInt8](op)).description, default: .init()].ignoreCache = true
         }
         request.definition = definition
-    }
-
-    /// Unlike buildctl, this rejects unknown fields, because a misspelled rule would allow what it should deny.
-    private mutating func addSourcePolicy(at path: String) throws(CommandError) {
-        let text: String
-        do { text = try TextFile.read(path) } catch { throw CommandError("--source-policy-file \(error)") }
-        do {
-            request.replacements = try Moby_Buildkit_V1_Sourcepolicy_Policy(jsonString: text).rules
-        } catch JSONDecodingError.unrecognizedEnumValue {
-            throw CommandError(
-                "--source-policy-file \(path) has an unknown constant; an action is ALLOW, DENY or CONVERT, a match type "
-                    + "WILDCARD, EXACT or REGEX, and a condition EQUAL, NOTEQUAL or MATCHES")
-        } catch JSONDecodingError.unknownField(let name) {
-            throw CommandError(
-                "--source-policy-file \(path): \(name) is not a field of a source policy; correct or remove it")
-        } catch {
-            throw CommandError(
-                "--source-policy-file \(path) is not a source policy in JSON (\(error)); check its syntax")
-        }
     }
 }

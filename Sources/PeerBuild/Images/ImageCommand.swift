@@ -160,7 +160,7 @@ struct ImageCommand: ParsableCommand {
         @Argument(help: "REGISTRY/REPOSITORY[:TAG]") var destination: String
 
         func run() async throws {
-            let config: DockerConfig = BuildRunner.credentials(ProcessInfo.processInfo.environment)
+            let config: DockerConfig = try BuildRunner.credentials(ProcessInfo.processInfo.environment)
             let host: String
             do { host = try Reference(parsing: destination).host } catch { throw CommandError(usage: "\(error)") }
             let pushed = try await selection.call("push", timeout: nil) { connection, options in

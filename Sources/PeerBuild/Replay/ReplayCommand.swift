@@ -41,7 +41,7 @@ struct ReplayCommand: AsyncParsableCommand {
         try await BuildRunner.enterUserNamespaceIfNeeded(node, environment)
         let scratch = ScratchDirectories()
         defer { scratch.remove() }
-        let credentials = BuildRunner.credentials(environment)
+        let credentials = try BuildRunner.credentials(environment)
         let wanted = try options.platform.map { text in
             guard let platform = Platform(text) else {
                 throw CommandError(usage: "--platform \(text): no such platform")

@@ -20,6 +20,8 @@ package struct SolveOptions: Sendable {
     package var secrets: [String: SecretSource] = [:]
     /// Sockets of SSH agents by id.
     package var sshAgents: [String: String] = [:]
+    /// The ids of those that may speak any protocol.
+    package var rawSSHAgents: Set<String> = []
     /// OCI layout directories by content store id, without its prefix `oci:`.
     package var layouts: [String: String] = [:]
     /// Bodies that the node fetches as `http://buildkit-session/ID`, by path `/ID`.

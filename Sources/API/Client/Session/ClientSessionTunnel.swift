@@ -40,7 +40,7 @@ struct ClientSessionTunnel: Sendable {
         self.init(CredentialService(config: request.credentials), sharedKey: request.sharedKey)
         add(SecretService(secrets: request.secrets), ["/moby.buildkit.secrets.v1.Secrets/GetSecret"])
         add(
-            SSHAgentService(agents: request.sshAgents),
+            SSHAgentService(agents: request.sshAgents, rawIDs: request.rawSSHAgents),
             ["/moby.sshforward.v1.SSH/CheckAgent", "/moby.sshforward.v1.SSH/ForwardAgent"])
         if !request.directories.isEmpty {
             add(

@@ -44,15 +44,20 @@ package struct DockerConfig: Sendable, Hashable {
 
     /// Reads `config.json` and `DOCKER_AUTH_CONFIG` as the Docker CLI does.
     ///
-    /// A missing or blank one has no credentials, and one that cannot be used only causes a warning.
-    package init(environment: [String: String], warn: (String) -> Void) {
+    /// A missing or blank one has no credentials, and malformed JSON only causes a warning.
+    ///
+    /// - Throws: `TextFileError` if the file exists, and cannot be read as text.
+    package init(environment: [String: String], warn: (String) -> Void) throws {
         func variable(_ name: String) -> String? { environment[name].flatMap { $0.isEmpty ? nil : $0 } }
         let home = variable("HOME") ?? getpwuid(getuid()).map { String(cString: $0.pointee.pw_dir) } ?? ""
         let path = (variable("DOCKER_CONFIG") ?? home + "/.docker") + "/config.json"
-        do {
-            try read(Array((try TextFile.readIfPresent(path) ?? "").utf8), path: path)
-        } catch {
-            warn("\(error)" + (error is DockerConfigError ? "; correct the file to use its credentials" : ""))
+        // A container that runs with another user ID often keeps a `HOME` which that user cannot enter.
+        if access(path, F_OK) != 0, errno == EACCES {
+            warn("the directory of \(path) belongs to another user; set DOCKER_CONFIG to use registry credentials")
+        } else if let text = try TextFile.readIfPresent(path) {
+            do { try read(Array(text.utf8), path: path) } catch {
+                warn("\(error); correct the file to use its credentials")
+            }
         }
         proxies = allProxies[variable("DOCKER_HOST") ?? Self.defaultEngine] ?? allProxies["default"] ?? [:]
         do { overrides = try Self.overrides(in: variable(Self.variable) ?? "") } catch {
@@ -70,7 +75,9 @@ package struct DockerConfig: Sendable, Hashable {
             allProxies[entry.name] = Self.proxyFields.compactMapValues { entry.value.text($0) }
         }
         var failure: DockerConfigError?
-        for entry in file.field("auths")?.members ?? [] {
+        let logins = file.field("auths")?.members ?? []
+        // The entry whose key is the host itself comes last, so that it wins over those with a path or a scheme.
+        for entry in logins.filter({ !Self.isExact($0.name) }) + logins.filter({ Self.isExact($0.name) }) {
             let host = Self.host(of: entry.name)
             do { auths[host] = try Self.credentials(entry.value, key: entry.name, path: path) ?? auths[host] } catch {
                 failure = error
@@ -128,6 +135,10 @@ package struct DockerConfig: Sendable, Hashable {
         return Credentials(username: username, secret: password)
     }
 
+    private static func isExact(_ key: String) -> Bool {
+        key == (host(of: key) == "docker.io" ? hubKey : host(of: key))
+    }
+
     /// Extracts the host from a key, which may have a scheme and a path.
     static func host(of key: String) -> String {
         var text = key[...]
@@ -143,7 +154,7 @@ package struct DockerConfig: Sendable, Hashable {
         let name = Self.host(of: host)
         if let credentials = overrides[name] { return credentials }
         let server = name == "docker.io" ? Self.hubKey : name
-        let helper = helpers.first { Self.host(of: $0.key) == name }?.value ?? store
+        let helper = helpers[server] ?? helpers.sorted(by: <).first { Self.host(of: $0.key) == name }?.value ?? store
         if let helper, !helper.isEmpty, let credentials = try await Self.runHelper(helper, server) {
             return credentials
         }

@@ -10,6 +10,8 @@ struct SSHAgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {
     ///
     /// A step that specifies no ID gets `default`.
     let agents: [String: String]
+    /// The IDs whose sockets get all bytes unchanged.
+    let rawIDs: Set<String>
 
     /// The timeout for connecting to an agent.
     private static let connectTimeout = Duration.seconds(5)
@@ -32,7 +34,9 @@ struct SSHAgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {
     func forwardAgent(
         request: StreamingServerRequest<Moby_Sshforward_V1_BytesMessage>, context: ServerContext
     ) async throws -> StreamingServerResponse<Moby_Sshforward_V1_BytesMessage> {
-        let path = try socket(request.metadata.values("buildkit.ssh.id").first ?? "")
+        let id: String = request.metadata.values("buildkit.ssh.id").first ?? ""
+        let path: String = try socket(id)
+        let isRaw: Bool = rawIDs.contains(id.isEmpty ? "default" : id)
         return StreamingServerResponse { writer in
             let agent = try await Socket.connect(path: path, within: Self.connectTimeout, on: try SocketPoller())
             defer { agent.close() }
@@ -40,7 +44,11 @@ struct SSHAgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {
                 group.addTask {
                     // Once the step has closed its end, no more responses are needed.
                     defer { agent.close() }
-                    for try await message in request.messages { try await agent.write([UInt8](message.data)) }
+                    var filter: AgentRequestFilter = AgentRequestFilter()
+                    for try await message in request.messages {
+                        let bytes: [UInt8] = [UInt8](message.data)
+                        try await agent.write(isRaw ? bytes : try filter.requests(after: bytes))
+                    }
                 }
                 while let bytes = try await agent.read() { try await writer.write(.with { $0.data = Data(bytes) }) }
                 group.cancelAll()

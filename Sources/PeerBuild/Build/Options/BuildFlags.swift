@@ -119,20 +119,17 @@ struct BuildFlags: ParsableArguments {
     var attestations: [String: String] {
         get throws {
             var wanted: [String: String] = [:]
-            for text in attests where !text.isEmpty {
+            let shorthands: [String] = [("provenance", provenance), ("sbom", sbom)].compactMap { type, value in
+                guard let value, !value.isEmpty else { return nil }
+                return "type=\(type)," + (BuildxSyntax.boolean(value).map { "disabled=\(!$0)" } ?? value)
+            }
+            for text in attests + shorthands where !text.isEmpty {
                 let fields = try CSVFields(text, flag: "--attest", keepsCase: true)
                 guard let type = fields["type"], ["sbom", "provenance"].contains(type) else {
                     throw CommandError(usage: "--attest \(text): type must be sbom or provenance")
                 }
                 let isOff = BuildxSyntax.boolean(fields["disabled"] ?? "") == true
                 wanted[type] = isOff ? nil : CSVFields.text(fields.attributes(without: ["type", "disabled"]))
-            }
-            for (type, value) in [("provenance", provenance), ("sbom", sbom)] {
-                switch value {
-                case nil, ""?: continue
-                case let text? where BuildxSyntax.boolean(text) == false: wanted[type] = nil
-                case let text?: wanted[type] = BuildxSyntax.boolean(text) == true ? "" : text
-                }
             }
             return wanted
         }

@@ -30,6 +30,7 @@ struct BuildPlan {
     }
 
     static let defaultDockerfile = "Dockerfile"
+    private static let sourcePolicyVariable: String = "EXPERIMENTAL_BUILDKIT_SOURCE_POLICY"
     /// The maximum size of a Dockerfile, an archive or LLB on standard input.
     static let standardInputBytesMax = 1 << 30
 
@@ -64,6 +65,9 @@ struct BuildPlan {
         request.entitlements += options.allowed.filter { !$0.isEmpty && $0 != "buildx.local.delete" }
         try checkValues(options)
         try addPolicy(options, system)
+        if let path = system.environment[Self.sourcePolicyVariable], !path.isEmpty {
+            try addSourcePolicy(at: path, origin: Self.sourcePolicyVariable)
+        }
         try addAgents(options, system)
         if let call = try options.frontendCall {
             request.attributes.merge(call.attributes) { $0 + "," + $1 }
@@ -77,6 +81,11 @@ struct BuildPlan {
         } else {
             request.exporters = try OutputFlags(options).exporters
             try checkOutputs()
+            if BuildxSyntax.boolean(system.environment["BUILDX_NO_DEFAULT_OCI_ARTIFACT"] ?? "") ?? false {
+                for index in request.exporters.indices where ["image", "oci"].contains(request.exporters[index].type) {
+                    request.exporters[index].attributes.merge(["oci-artifact": "false"]) { given, _ in given }
+                }
+            }
             if request.exporters.isEmpty, options.outputs.isEmpty {
                 warnings.append(
                     "no output is given, so the result stays only in the build cache; "
@@ -159,6 +168,9 @@ struct BuildPlan {
                 request.attributes["filename"] = options.file ?? Self.defaultDockerfile
             }
             return
+        }
+        if let file = options.file, !file.isEmpty {
+            throw CommandError(usage: "-f \(file): standard input has a Dockerfile too; remove -f, or name a context")
         }
         try addDockerfile(bytes, system)
         request.directories["context"] = try system.temporaryDirectory()
@@ -272,16 +284,18 @@ struct BuildPlan {
         for field in fields.fields where !["id", "src", "source", "env", "type"].contains(field.key) {
             throw CommandError(usage: "--secret \(text): \(field.key) is not a field of a secret")
         }
-        let file = fields["src"] ?? fields["source"]
-        if let name = fields["env"] ?? (fields["type"] == "env" ? file ?? id : nil) {
+        func value(_ key: String) -> String? { fields[key].flatMap { $0.isEmpty ? nil : $0 } }
+        let file: String? = value("src") ?? value("source")
+        if let name = value("env") ?? (fields["type"] == "env" ? file ?? id : nil) {
             request.secrets[id] = .environment(name)
-        } else if let file {
-            guard let secret = try? Self.secret(in: file) else {
-                throw CommandError("--secret \(text): \(file) cannot be read")
-            }
+        } else if file == nil, system.environment[id] != nil {
+            request.secrets[id] = .environment(id)
+        } else if let secret = try? Self.secret(in: file ?? id) {
             request.secrets[id] = secret
         } else {
-            request.secrets[id] = system.environment[id] == nil ? .file(id) : .environment(id)
+            let cause: String =
+                file.map { "\($0) cannot be read" } ?? "no variable or file has that name; add src=FILE or env=NAME"
+            throw CommandError("--secret \(text): \(cause)")
         }
     }
 
@@ -298,92 +312,26 @@ struct BuildPlan {
 
     private mutating func addAgents(_ options: BuildFlags, _ system: ClientSystem) throws {
         var agents = options.ssh.filter { !$0.isEmpty }
-        let isCloneBySSH = options.context.hasPrefix("git@") || options.context.hasPrefix("ssh://")
+        let isCloneBySSH = Self.isSCPAddress(options.context) || options.context.hasPrefix("ssh://")
         if agents.isEmpty, isCloneBySSH, system.environment["SSH_AUTH_SOCK"] != nil { agents = ["default"] }
         for text in agents { try addAgent(text, system) }
     }
 
     mutating func addAgent(_ text: String, _ system: ClientSystem) throws {
-        let pair = text.split(separator: "=", maxSplits: 1).map(String.init)
-        guard let socket = pair.count == 2 ? pair[1] : system.environment["SSH_AUTH_SOCK"], let id = pair.first else {
+        let parts: [Substring] = text.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
+        let id: String = parts[0].isEmpty ? "default" : String(parts[0])
+        let given: String? = parts.dropFirst().first { !$0.isEmpty }.map(String.init)
+        guard let socket = given ?? system.environment["SSH_AUTH_SOCK"] else {
             throw CommandError("--ssh \(text): no SSH agent; start one with ssh-agent or use ID=SOCKET")
         }
         let isSocket = stat.of(socket, followingLinks: true)?.fileType == S_IFSOCK
-        guard isSocket || pair.count == 2 else {
+        guard isSocket || given != nil else {
             throw CommandError("--ssh \(text): SSH_AUTH_SOCK=\(socket) is not a socket; start ssh-agent")
         }
         let keys = socket.split(separator: ",").map(String.init)
         request.sshAgents[id] =
             isSocket ? socket : try SSHKeyAgent.start(keys: keys, in: try system.temporaryDirectory())
     }
-
-    // MARK: Cache
-
-    private mutating func addCache(_ options: BuildFlags, _ system: ClientSystem) throws {
-        // One flag may list several images.
-        let imports = options.cacheFrom.flatMap { $0.contains("=") ? [$0] : $0.split(separator: ",").map(String.init) }
-        try addCacheImports(imports, flag: "--cache-from", system)
-        try addCacheExports(options.cacheTo, flag: "--cache-to", system)
-        if BuildxSyntax.boolean(request.attributes["build-arg:BUILDKIT_INLINE_CACHE"] ?? "") == true,
-            !request.cacheExports.contains(where: { $0.type == "inline" })
-        {
-            request.cacheExports.append(.init(type: "inline", attributes: [:]))
-        }
-    }
-
-    mutating func addCacheImports(_ texts: [String], flag: String, _ system: ClientSystem) throws {
-        for text in texts where !text.isEmpty {
-            var option = try Self.cacheOption(text, flag: flag, system)
-            if option.type == "local", option.attributes["digest"] == nil {
-                guard let cache = LocalCacheDirectory(option.attributes, key: "src") else {
-                    throw CommandError(usage: "\(flag) \(text): src is missing; add src=DIRECTORY")
-                }
-                // The first run of a CI job has no cache yet.
-                do { option.attributes["digest"] = try cache.manifestDigest() } catch {
-                    warnings.append("\(flag) \(text) is skipped: \(error)")
-                    continue
-                }
-            }
-            request.cacheImports.append(option)
-        }
-        guard !request.cacheImports.isEmpty else { return }
-        let imports = request.cacheImports.map {
-            JSONValue(["Type": $0.type, "Attrs": JSONValue(sorting: $0.attributes)])
-        }
-        request.attributes["cache-imports"] = try imports.jsonLine()
-    }
-
-    mutating func addCacheExports(_ texts: [String], flag: String, _ system: ClientSystem) throws {
-        request.cacheExports = try texts.filter { !$0.isEmpty }.map { try Self.cacheOption($0, flag: flag, system) }
-        for option in request.cacheExports where option.type == "local" {
-            if let path = option.attributes["dest"] { try OutputPath.checkDirectory(path, flag: flag) }
-        }
-    }
-
-    private static func cacheOption(
-        _ text: String, flag: String, _ system: ClientSystem
-    ) throws -> CacheOption {
-        guard text.contains("=") else { return .init(type: "registry", attributes: ["ref": text]) }
-        let fields = try CSVFields(text, flag: flag)
-        guard let type = fields["type"] else { throw CommandError(usage: "\(flag) \(text): type is missing") }
-        var attributes = fields.attributes(without: ["type"])
-        // Do not combine keys from the command line with a session token from the environment.
-        if type != "s3" || attributes["access_key_id"] == nil {
-            for (name, variable) in cacheVariables[type] ?? [:] where attributes[name] == nil {
-                attributes[name] = system.environment[variable].flatMap { $0.isEmpty ? nil : $0 }
-            }
-        }
-        return .init(type: type, attributes: attributes)
-    }
-
-    /// The environment variables that provide defaults for a backend's attributes, as in buildx.
-    private static let cacheVariables = [
-        "gha": ["token": "ACTIONS_RUNTIME_TOKEN", "url": "ACTIONS_CACHE_URL", "url_v2": "ACTIONS_RESULTS_URL"],
-        "s3": [
-            "access_key_id": "AWS_ACCESS_KEY_ID", "secret_access_key": "AWS_SECRET_ACCESS_KEY",
-            "session_token": "AWS_SESSION_TOKEN",
-        ],
-    ]
 
     // MARK: Parsing
 
@@ -394,8 +342,14 @@ struct BuildPlan {
         return (String(text[..<equals]), String(text[text.index(after: equals)...]))
     }
 
+    /// A path that exists is none, such as `github.com/org/app` below a `GOPATH`.
     static func isURL(_ text: String) -> Bool {
-        ["http://", "https://", "git://", "ssh://", "git@", "github.com/"].contains { text.hasPrefix($0) }
+        let hasPrefix: Bool = ["http://", "https://", "git://", "ssh://", "github.com/"].contains(where: text.hasPrefix)
+        return (hasPrefix || isSCPAddress(text)) && stat.of(text, followingLinks: true) == nil
+    }
+
+    private static func isSCPAddress(_ text: String) -> Bool {
+        text.contains("@") && text.prefixMatch(of: /[\w-]+@[A-Za-z0-9.-]+:/) != nil
     }
 
     /// Whether the bytes start like gzip, bzip2, xz or zstd data, or like a tar archive.

@@ -1,7 +1,7 @@
 internal import Foundation
 internal import OCI
 
-/// An image in an OCI layout directory, given as `DIR`, `DIR:TAG` or `DIR@DIGEST`.
+/// An image in an OCI layout directory, given as `DIR[:TAG][@DIGEST]`.
 struct ImageLayout {
     let directory: String
     let tag: String
@@ -15,31 +15,31 @@ struct ImageLayout {
         var manifests: [Entry]
     }
 
-    private static let nameKey = "org.opencontainers.image.ref.name"
+    private static let nameKeys: [String] = ["io.containerd.image.name", "org.opencontainers.image.ref.name"]
 
     init(_ text: String) throws(CommandError) {
-        if let at = text.lastIndex(of: "@"), let digest = Digest(String(text[text.index(after: at)...])) {
-            directory = String(text[..<at])
-            tag = "latest"
-            self.digest = digest
-            return
+        var path: Substring = text[...]
+        let given: Digest? = text.lastIndex(of: "@").flatMap { Digest(String(text[$0...].dropFirst())) }
+        if given != nil, let at = text.lastIndex(of: "@") { path = text[..<at] }
+        var tag: String = "latest"
+        if let colon = path.lastIndex(of: ":"), !path[colon...].contains("/") {
+            tag = String(path[colon...].dropFirst())
+            path = path[..<colon]
         }
-        var path = text
-        var wanted: String?
-        if let colon = text.lastIndex(of: ":"), !text[colon...].contains("/") {
-            path = String(text[..<colon])
-            wanted = String(text[text.index(after: colon)...])
-        }
-        let file = path + "/index.json"
+        directory = String(path)
+        self.tag = tag
+        if let given { digest = given } else { digest = try Self.digest(of: tag, in: String(path)) }
+    }
+
+    /// As in buildx, a layout with one image has it under any tag.
+    private static func digest(of tag: String, in path: String) throws(CommandError) -> Digest {
+        let file: String = path + "/index.json"
         guard let data = FileManager.default.contents(atPath: file),
-            let index = try? JSONDecoder().decode(Index.self, from: data)
+            let entries = try? JSONDecoder().decode(Index.self, from: data).manifests
         else { throw CommandError("\(path) is not an OCI layout: \(file) cannot be read") }
-        let entry = index.manifests.first { wanted == nil || $0.annotations?[Self.nameKey] == wanted }
-        guard let entry, let digest = Digest(entry.digest) else {
-            throw CommandError("OCI layout \(path) has no image\(wanted.map { " " + $0 } ?? "")")
-        }
-        directory = path
-        tag = wanted ?? "latest"
-        self.digest = digest
+        let named: [Index.Entry] = nameKeys.flatMap { key in entries.filter { $0.annotations?[key] == tag } }
+        guard let entry = named.first ?? (entries.count == 1 ? entries.first : nil), let digest = Digest(entry.digest)
+        else { throw CommandError("OCI layout \(path) has no image \(tag); add :TAG or @DIGEST to its path") }
+        return digest
     }
 }

@@ -57,7 +57,10 @@ struct OutputFlags {
     /// Returns nil for `type=cacheonly`.
     private static func exporter(_ text: String) throws(CommandError) -> SolveOptions.Exporter? {
         if text == "-" { return .init(type: "tar", target: .standardOutput) }
-        if !text.contains("=") { return .init(type: "local", target: .directory(text)) }
+        // A path may have an equals sign, as in `out/arch=amd64`.
+        if !text.contains("=") || text.prefix(while: { $0 != "=" }).contains("/") {
+            return .init(type: "local", target: .directory(text))
+        }
         let fields = try CSVFields(text, flag: "--output")
         guard let type = fields["type"] else { throw CommandError(usage: "--output \(text): type is missing") }
         var attributes = fields.attributes(without: ["type", "dest"])
