@@ -65,9 +65,9 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
 
     // MARK: Lifecycle
 
-    /// Starts the process and waits until clients are served.
-    func start() async throws {
-        try launch()
+    /// Starts the process, with further seeds, and waits until clients are served.
+    func start(joining seeds: [String] = []) async throws {
+        try launch(seeds.flatMap { ["--join", $0] })
         try await eventually("node \(name) answers", state: { log }) {
             if process?.isRunning == false { throw HarnessFailure("node \(name) ended: \(log)") }
             // Each query starts a process, so do not ask before the node listens.
@@ -79,7 +79,9 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
     }
 
     /// Starts the process.
-    func launch() throws { process = try workspace.start(arguments, environment: environment, as: name) }
+    func launch(_ more: [String] = []) throws {
+        process = try workspace.start(arguments + more, environment: environment, as: name)
+    }
 
     func send(_ signal: Int32) { process?.send(signal) }
 

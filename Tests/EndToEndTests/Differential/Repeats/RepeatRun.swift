@@ -109,7 +109,10 @@ final class RepeatRun {
             victim.send(SIGSTOP)
         }
         sandbox.registry.setFrozen(false)
-        if victim.process?.isRunning == false { try await victim.start() }
+        if victim.process?.isRunning == false, let peer = sandbox.cluster.nodes.first(where: { $0 !== victim }) {
+            // Each start takes a new port, so after quick restarts of both peers, no address that it knows is valid.
+            try await victim.start(joining: [peer.peerAddress()])
+        }
         gate.state.withLock { $0 = Gate.State() }
         for started in [build, other] { try await finish(started, in: round) }
         _ = try await neighbour?.end()
