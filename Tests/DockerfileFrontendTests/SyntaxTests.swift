@@ -41,7 +41,8 @@ struct SyntaxTests {
             "# escape=`\r\nFROM a\r\nRUN b `\r\n  # note\r\n\r\n c:\\d\r\nCOPY <<E /\r\nx\r\nE\r\nCMD e\r\n"
         let raw = try read(windows)
         #expect(raw.map(\.arguments) == ["a", "b  c:\\d", "<<E /", "e"])
-        #expect(raw[2].heredocs.map(\.text) == ["x\r\n"])
+        #expect(raw[2].heredocs.map(\.text) == ["x\n"])
+        #expect(try read("FROM a\nCOPY <<E /\nx\r\nE\n")[1].heredocs.map(\.text) == ["x\r\n"])
     }
 
     @Test func `comments attach to the next instruction across empty lines, but not across empty comments`() throws {

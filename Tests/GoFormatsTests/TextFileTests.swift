@@ -10,6 +10,7 @@ import Testing
         ([0xFF, 0xFE, 0x61, 0], 1, .utf16), ([0xFE, 0xFF, 0x65, 0xE5], 1, .utf16), ([0x61, 0, 0x0A, 0], 1, .nul),
         (bytes("a\r\nb\r\nc\0d\0"), 3, .nul), (bytes("a\n\u{FEFF}b\n"), 2, .byteOrderMark),
         (bytes("\u{FEFF}a\n\nb\u{FEFF}"), 3, .byteOrderMark), (mark + mark, 1, .byteOrderMark),
+        (bytes("a\nENV A=caf") + [0xE9], 2, .otherEncoding), (bytes("a=b#") + [0xE9], 1, .otherEncoding),
     ]
 
     @Test(arguments: ["", "a", "é\r\nb\n"])
@@ -20,6 +21,12 @@ import Testing
 
     @Test func `a byte in Latin-1 leaves the following lines intact`() throws {
         #expect(try TextFile.text(of: [0x23, 0xE9, 0x0A, 0x61], named: "f") == "#\u{FFFD}\na")
+        #expect(try TextFile.text(of: Self.bytes("a # ") + [0xE9], named: "f") == "a # \u{FFFD}")
+        #expect(try TextFile.text(of: [0xE9], named: "f", hasFreeText: true) == "\u{FFFD}")
+    }
+
+    @Test func `a key or a token may have comments and be wrapped`() {
+        #expect(TextFile.word(in: "# for CI\r\n abc.\ndef \n") == "abc.def")
     }
 
     @Test(arguments: refused)

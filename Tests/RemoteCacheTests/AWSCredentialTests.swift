@@ -15,7 +15,7 @@ import Testing
         "/home/.aws/config": """
         [profile  ci]
         aws_access_key_id = overridden
-        aws_secret_access_key = c
+        aws_secret_access_key = "c"
         aws_session_token = t
         [profile web]
         role_arn = arn

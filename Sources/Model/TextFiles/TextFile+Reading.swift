@@ -6,7 +6,7 @@ extension TextFile {
     private static let bytesMax: Int = 4 << 20
 
     /// Reads a text file or a pipe, with line feeds as its line ends.
-    package static func read(_ path: String) throws(TextFileError) -> String {
+    package static func read(_ path: String, hasFreeText: Bool = false) throws(TextFileError) -> String {
         let descriptor: Int32 = open(path, O_RDONLY | O_CLOEXEC)
         guard descriptor >= 0 else { throw unreadable(path, String(cString: strerror(errno))) }
         let data: Data?
@@ -16,7 +16,7 @@ extension TextFile {
             throw unreadable(path, "it is not a file")
         }
         guard data?.count ?? 0 <= bytesMax else { throw unreadable(path, "it has more than \(bytesMax) bytes") }
-        return try lines(of: Array(data ?? Data()), named: path).joined(separator: "\n")
+        return try lines(of: Array(data ?? Data()), named: path, hasFreeText: hasFreeText).joined(separator: "\n")
     }
 
     /// Like `read`, but returns nil if nothing has that path; a file that cannot be read is still an error.

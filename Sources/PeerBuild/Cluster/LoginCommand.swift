@@ -174,7 +174,7 @@ struct TokenFlags: ParsableArguments {
         var request = HTTPRequest(url: base + AccessRules.loginPath + (token == nil ? "?guest=true" : ""))
         request.trust.authorities = Array((authority ?? "").utf8)
         request.set("Public-Key", Data(publicKey).base64EncodedString())
-        if let token { request.set("Authorization", "Bearer " + token.filter { !$0.isWhitespace }) }
+        if let token { request.set("Authorization", "Bearer " + TextFile.word(in: token)) }
         let certificate = try await Self.send(request, with: client, to: "log in at \(base)")
         guard certificate.hasPrefix("-----BEGIN CERTIFICATE-----") else {
             throw CommandError("\(base) sent no certificate; name the HTTP port of a node")
@@ -222,7 +222,7 @@ struct TokenFlags: ParsableArguments {
     }
 
     static func read(_ path: String) throws -> String {
-        let text: String = try TextFile.read(path)
+        let text: String = try TextFile.read(path, hasFreeText: true)
         guard !text.isEmpty else { throw CommandError("\(path) is empty; check what has written it") }
         return text
     }

@@ -64,10 +64,13 @@ package final class BucketClient: CacheBucket {
                 .wrongKey, "--cache-bucket needs a key to sign and encrypt the cache",
                 remedy: "make one with `peerbuild keygen`, and set --cache-bucket-key-file or \(variable)")
         }
-        guard
-            let options = try? S3Options(
+        let options: S3Options
+        do {
+            options = try S3Options(
                 bucket: bucket, region: settings.region, endpoint: settings.endpoint, environment: environment)
-        else {
+        } catch let error as AWSCredentialError {
+            throw BucketError(.denied, "an AWS file of the node cannot be used", remedy: error.cause)
+        } catch {
             throw BucketError(
                 .unreachable, "the cache bucket's region is empty, or its endpoint is no URL",
                 remedy: "start AWS_ENDPOINT_URL or the profile's endpoint_url with https:// or http://")

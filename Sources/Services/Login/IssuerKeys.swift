@@ -112,7 +112,7 @@ package actor IssuerKeys {
         request.followsRedirects = false
         request.trust.authorities = try issuer.authority.map(read) ?? []
         if let path = issuer.tokenFile {
-            let token = String(decoding: try read(path), as: UTF8.self).filter { !$0.isWhitespace }
+            let token = TextFile.word(in: String(decoding: try read(path), as: UTF8.self))
             request.set("Authorization", "Bearer " + token)
         }
         let response = try await client.send(request)
@@ -125,6 +125,8 @@ package actor IssuerKeys {
 
     /// Reads a file at each use, because Kubernetes replaces tokens.
     static func read(_ path: String) throws -> [UInt8] {
-        do { return Array(try TextFile.read(path).utf8) } catch { throw LoginError.unavailable(error.description) }
+        do { return Array(try TextFile.read(path, hasFreeText: true).utf8) } catch {
+            throw LoginError.unavailable(error.description)
+        }
     }
 }

@@ -83,7 +83,7 @@ final class HTTPTransport: Sendable {
         var secure = request
         secure.trust.isInsecure = settings.insecure
         for path in settings.ca {
-            do { secure.trust.authorities += Array((try TextFile.read(path) + "\n").utf8) } catch {
+            do { secure.trust.authorities += Array((try TextFile.read(path, hasFreeText: true) + "\n").utf8) } catch {
                 throw RegistryError(.tls, subject: subject, host: endpoint.host, detail: "its ca file \(error)")
             }
         }

@@ -11,8 +11,11 @@ package enum PEMFile {
             "\(path) is not in PEM form; convert DER with `openssl x509 -inform DER` or `openssl pkey -inform DER`, "
             + "and PKCS #12 with `openssl pkcs12 -nodes`"
         let text: String
-        do { text = try TextFile.read(path) } catch {
+        do { text = try TextFile.read(path, hasFreeText: true) } catch {
             throw TLSError(reason: error.cause == .nul ? "\(notPEM), or else: \(error)" : error.description)
+        }
+        guard !text.allSatisfy(\.isWhitespace) else {
+            throw TLSError(reason: "\(path) is empty; check what has written it")
         }
         guard text.contains("-----BEGIN ") else { throw TLSError(reason: notPEM) }
         guard !text.contains("-----BEGIN ENCRYPTED "), !text.contains("Proc-Type: 4,ENCRYPTED") else {

@@ -74,7 +74,9 @@ enum AWSCredentialSource: Sendable, Hashable {
             } else if isInside, let equals = line.firstIndex(of: "=") {
                 // No value that is used here contains a blank, so the rest of the line is a comment.
                 let value = line[equals...].dropFirst().split(whereSeparator: \.isWhitespace).first
-                values[line[..<equals].trimmingCharacters(in: .whitespaces).lowercased()] = value.map(String.init)
+                let name: String = line[..<equals].trimmingCharacters(in: .whitespaces).lowercased()
+                // The SDK for Go removes quotes too.
+                values[name] = value?.trimmingCharacters(in: ["\"", "'"])
             }
         }
         return values

@@ -88,6 +88,8 @@ struct LineReader {
     ) throws(DockerfileError) -> RawInstruction {
         var raw = try RawInstruction(line: line, lines: range, comments: comments, escape: directives.escape)
         guard raw.allowsHeredocs else { return raw }
+        // An editor has then written the CRs of the heredocs too, with which a script would create a file `out\r`.
+        let hasWindowsLineEnds: Bool = lines[next - 1].hasSuffix("\r\n")
         for var heredoc in Heredoc.all(in: line) {
             var isTerminated = false
             while let content = pop() {
@@ -97,7 +99,7 @@ struct LineReader {
                     isTerminated = true
                     break
                 }
-                heredoc.content += content
+                heredoc.content += hasWindowsLineEnds && content.hasSuffix("\r\n") ? content.dropLast() + "\n" : content
             }
             guard isTerminated else {
                 throw DockerfileError(.syntax, "unterminated heredoc", lines: [LineRange(range.start, next)])

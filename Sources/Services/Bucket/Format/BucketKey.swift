@@ -31,9 +31,10 @@ package struct BucketKey: Sendable {
 
     /// Parses the output of `peerbuild keygen`; errors name `place`.
     package init(_ text: String, place: String) throws {
-        let text = text.trimmingCharacters(in: .whitespacesAndNewlines)
+        let text: String = TextFile.word(in: text)
         let invalid = BucketError(
-            .wrongKey, "\(place) has no key for a cache bucket", remedy: "make one with `peerbuild keygen`")
+            .wrongKey, "\(place) has no key for a cache bucket",
+            remedy: "give it the bucket's key; for a new bucket, make one with `peerbuild keygen`")
         guard text.hasPrefix(Self.readerPrefix) else {
             guard let master = try? ClusterKey(base64: text, place: place) else { throw invalid }
             let signer = try NodeIdentity(seed: master.derive("bucket signatures"))
