@@ -1,4 +1,5 @@
 internal import ArgumentParser
+internal import Interfaces
 
 /// Explains a command line that cannot be parsed, and suggests what was probably meant.
 struct UsageHint {
@@ -36,7 +37,8 @@ struct UsageHint {
     var unknownCommand: String? {
         let names = command.configuration.subcommands.compactMap { $0.configuration.commandName }
         guard !names.isEmpty, let word = rest.first, !word.hasPrefix("-"), word != "help" else { return nil }
-        let meant = Self.synonyms[word].flatMap { names.contains($0) ? $0 : nil } ?? Self.nearest(to: word, in: names)
+        let meant =
+            Self.synonyms[word].flatMap { names.contains($0) ? $0 : nil } ?? Spelling.nearest(to: word, in: names)
         return "`\(word)` is not a command of `\(path)`" + (meant.map { "; did you mean `\(path) \($0)`?" } ?? "")
             + "\n`\(path) \(ShortHelp.fullFlag)` lists the commands."
     }
@@ -61,31 +63,5 @@ struct UsageHint {
             return "`\(word)` is not an option; did you mean `-\(word)`?"
         }
         return message.prefix(1).lowercased() + message.dropFirst()
-    }
-
-    /// Returns the name that the word most likely abbreviates or misspells.
-    static func nearest(to word: String, in names: [String]) -> String? {
-        let word = word.lowercased()
-        if word.count > 1, let name = names.first(where: { $0.hasPrefix(word) }) { return name }
-        let distances = names.map { (distance(Array(word.utf8.prefix(64)), Array($0.utf8)), $0) }
-        return distances.filter { $0.0 <= ($0.1.count + 1) / 3 }.min { $0.0 < $1.0 }?.1
-    }
-
-    /// Returns the edit distance, counting insertions, deletions, substitutions and swaps of adjacent letters.
-    private static func distance(_ from: [UInt8], _ to: [UInt8]) -> Int {
-        var rows = [Array(0...to.count)]
-        for (row, letter) in from.enumerated() {
-            var next = [row + 1]
-            for (column, other) in to.enumerated() {
-                var cost = min(
-                    rows[row][column + 1] + 1, next[column] + 1, rows[row][column] + (letter == other ? 0 : 1))
-                if row > 0, column > 0, letter == to[column - 1], from[row - 1] == other {
-                    cost = min(cost, rows[row - 1][column - 1] + 1)
-                }
-                next.append(cost)
-            }
-            rows.append(next)
-        }
-        return rows[from.count][to.count]
     }
 }

@@ -2,6 +2,7 @@ internal import ClusterModel
 internal import Daemon
 internal import Foundation
 internal import GoFormats
+internal import Interfaces
 internal import Testing
 
 @testable import PeerBuild
@@ -41,6 +42,8 @@ internal import Testing
         "steps.timeout = '1h30'", "steps.disk-limit = 50", "worker.oci.maxUsedSpace = 20",
         "worker.oci.maxUsedSpace = 0.6", "saved-images.quota = 20", "scope.'/'.max-used-space = 100",
         "registry.'docker.io'.mirrors = ['a.test, b.test']", "roles.build = 'O=a,OU=b'",
+        "worker.oci.platforms = 'linux/amd64 linux/arm64'", "dns.searchDomains = 'a.test b.test'",
+        "worker.oci.labels.a = '1 b=2'",
     ])
     func `an ambiguous value is refused`(line: String) {
         #expect(throws: ConfigurationError.self) { try LoadedConfiguration(toml: line) }
@@ -59,6 +62,23 @@ internal import Testing
         #expect(throws: ConfigurationError.self) {
             try LoadedConfiguration(flags: [], environment: ["PEERBUILD_UNTRUSTED_NODE": "pool=pr"])
         }
+    }
+
+    @Test func `a misspelled variable or build argument of a client is reported`() {
+        let environment = [
+            "PEERBUILD_HOTS", "PEERBUILD_HOST", "PEERBUILD_SCOPE", "PEERBUILD_TIMEOUT", "PEERBUILD_SLOTS",
+        ]
+        .reduce(into: [:]) { $0[$1] = "x" }
+        #expect(
+            UnknownVariables.checkClient(environment, attributes: ["build-arg:PEERBUILD_TIMEOUT": "x"]) == [
+                "PEERBUILD_HOTS has no effect; did you mean PEERBUILD_HOST?",
+                "PEERBUILD_SCOPE has no effect; did you mean --scope?",
+            ])
+        let arguments = ["TIMOUT", "SCOPE", "VERSION"].reduce(into: [:]) { $0["build-arg:PEERBUILD_" + $1] = "x" }
+        #expect(
+            BuildOption.misspellings(in: arguments) == [
+                "the build argument PEERBUILD_TIMOUT is no option; did you mean PEERBUILD_TIMEOUT?"
+            ])
     }
 
     @Test(arguments: ["https://registry.test", "registry.test/", "index.docker.io", "*.corp.test"])

@@ -31,6 +31,7 @@ struct BuildCommand: AsyncParsableCommand {
         var plan = try BuildPlan(options, system)
         plan.add(try BuildRunner.credentials(environment))
         try plan.addGit(context: options.context, environment)
+        plan.warnings += UnknownVariables.checkClient(environment, attributes: plan.request.attributes)
         try plan.requireDockerfile()
         try plan.rejectArchiveOnTerminal()
         var request = plan.request

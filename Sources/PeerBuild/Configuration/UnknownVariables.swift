@@ -1,6 +1,7 @@
 internal import Daemon
+internal import Interfaces
 
-/// Finds the environment variables that look like settings of a node, and are none.
+/// Finds the environment variables that look like settings, and are none.
 enum UnknownVariables {
     private static let prefix: String = "PEERBUILD_"
     /// The variables of other commands, and the starts of such names, without the prefix.
@@ -23,7 +24,7 @@ enum UnknownVariables {
             let names: [String] = settings.keys.map { $0.dropFirst(prefix.count).lowercased() }.sorted()
             let nearest: String? =
                 settings.first { $0.value.flag == flag }?.key
-                ?? UsageHint.nearest(to: name, in: names).map { prefix + $0.uppercased() }
+                ?? Spelling.nearest(to: name, in: names).map { prefix + $0.uppercased() }
             let text: String =
                 "\(variable) is no setting of a node; "
                 + (nearest.map { "did you mean \($0)?" } ?? "`peerbuild node --check-config` lists the settings")
@@ -35,6 +36,21 @@ enum UnknownVariables {
             }
         }
         return (warnings, problems)
+    }
+
+    /// Returns a warning for each variable that resembles one of a client, or a build option that `attributes` lack.
+    static func checkClient(_ environment: [String: String], attributes: [String: String]) -> [String] {
+        let settings: Set<String> = Set(NodeConfiguration.settings.compactMap(\.variable))
+        let names: [String] = (others.sorted() + BuildOption.names).map { $0.lowercased() }
+        return environment.keys.sorted().compactMap { variable in
+            let name: String = String(variable.dropFirst(prefix.count))
+            guard variable.hasPrefix(prefix), !settings.contains(variable), !others.contains(name), !isOfService(name),
+                attributes["build-arg:" + variable] == nil,
+                let nearest = Spelling.nearest(to: name, in: names)?.uppercased()
+            else { return nil }
+            let flag: String = "--" + nearest.lowercased().replacing("_", with: "-")
+            return "\(variable) has no effect; did you mean \(others.contains(nearest) ? prefix + nearest : flag)?"
+        }
     }
 
     /// Whether Kubernetes sets the variable for a Service whose name starts with `peerbuild`.

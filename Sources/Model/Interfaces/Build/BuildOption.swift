@@ -21,6 +21,20 @@ package struct BuildOption: Sendable {
         }
     }
 
+    /// The build arguments of all options, without the prefix `PEERBUILD_`.
+    package static let names: [String] = ["CACHE_TTL", "CONSTRAINT", "MAX_PARALLELISM", "PRIORITY", "SCOPE", "TIMEOUT"]
+
+    /// Returns a warning for each build argument that resembles an option, and is none.
+    package static func misspellings(in attributes: [String: String]) -> [String] {
+        let prefix: String = "build-arg:PEERBUILD_"
+        return attributes.keys.filter { $0.hasPrefix(prefix) }.sorted().compactMap { key in
+            let name: String = String(key.dropFirst(prefix.count))
+            guard !names.contains(name), let nearest = Spelling.nearest(to: name, in: names.map { $0.lowercased() })
+            else { return nil }
+            return "the build argument PEERBUILD_\(name) is no option; did you mean PEERBUILD_\(nearest.uppercased())?"
+        }
+    }
+
     /// The error for an invalid value.
     package func error(_ problem: String) -> BuildError { BuildError("\(origin): \(problem)") }
 }

@@ -124,6 +124,9 @@ package final class BuildController: BuildBackend, NodeComponent {
             self?.ended(build)
         }
         try build.admit(request.options)
+        for text in BuildOption.misspellings(in: request.attributes).prefix(BuildOption.names.count) {
+            build.progress.warn("checking the build's options", text)
+        }
         try build.admit(request.cacheImports)
         if build.isShown, let link = await observer.link(to: request.reference, isClientRemote: request.client.isRemote)
         {

@@ -396,7 +396,8 @@ package struct NodeConfiguration: Sendable {
             \.dns.nameServers, .list(.ipAddress), .file, key: "dns.nameservers", help: "DNS servers of steps",
             default: "from /etc/resolv.conf"),
         Setting(
-            \.dns.searchDomains, .list(.string()), .file, key: "dns.searchDomains",
+            \.dns.searchDomains, .list(.string("string", "a domain") { !$0.contains(" ") }), .file,
+            key: "dns.searchDomains",
             help: "DNS search domains of steps", default: "from /etc/resolv.conf"),
         Setting(
             \.dns.options, .list(.string()), .file, key: "dns.options",

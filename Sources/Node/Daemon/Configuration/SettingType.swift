@@ -336,7 +336,9 @@ extension SettingType<String> {
 }
 
 extension SettingType<Platform> {
-    static var platform: Self { .scalar("platform", "OS/ARCHITECTURE, such as linux/arm64") { Platform($0) } }
+    static var platform: Self {
+        .scalar("platform", "OS/ARCHITECTURE, such as linux/arm64") { $0.contains(" ") ? nil : Platform($0) }
+    }
 }
 
 extension SettingType<UInt32?> {
@@ -358,7 +360,10 @@ extension SettingType<[String: String]> {
         Self(syntax: SettingSyntax(kind: .table, name: "key=value", expected: "KEY=VALUE")) { texts, invalid in
             var labels: [String: String] = [:]
             for text in texts {
-                guard let equals = text.firstIndex(of: "="), equals > text.startIndex else {
+                guard let equals = text.firstIndex(of: "="), equals > text.startIndex,
+                    // Two labels with a space instead of a comma.
+                    !SettingSyntax.trimmed(text[equals...].dropFirst()).contains(/\s[\w.\/-]+=/)
+                else {
                     invalid.append(text)
                     continue
                 }
