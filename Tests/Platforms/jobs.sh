@@ -68,6 +68,12 @@ buildkit_job() { # HOST TAG DOCKER_FLAG...
         "registry.example/peerbuild:$2"
 }
 
+pipelines() { # HOST TAG DOCKER_FLAG...
+    on "$1" docker run --rm -v "$repository/Tests/Platforms/pipelines:/pipelines:ro" --entrypoint /pipelines "${@:3}" \
+        "registry.example/peerbuild:$2" | tee "$work/pipelines"
+    detail "$(grep -c '^ok: ' "$work/pipelines") passed"
+}
+
 read_only_job() { # HOST
     check_out "$1"
     on "$1" docker run --rm --privileged --read-only --tmpfs /tmp --tmpfs /run/buildkit -v "$home:/src" --entrypoint sh \
@@ -131,6 +137,9 @@ test_jobs() {
     scenario "Jobs: a shell starts buildkitd as in BuildKit's rootless image" rootless_shell
     scenario "Jobs: buildctl-daemonless.sh reports a node that fails, and stops on SIGTERM" daemonless_failures jobs
     scenario "Jobs: the Tekton step pushes over TLS, and returns the digest" tekton_task
+    scenario "Jobs: pipelines for BuildKit's image run unchanged" pipelines jobs VERSION --privileged
+    scenario "Jobs: pipelines for BuildKit's rootless image run unchanged" pipelines jobs VERSION-rootless \
+        --security-opt seccomp=unconfined --security-opt apparmor=unconfined -e BUILDKITD_FLAGS=--oci-worker-no-process-sandbox
 }
 
 job_has_ended() { in_namespace get "job/$1" -o jsonpath='{.status.conditions[*].type}' | grep -E 'Complete|Failed'; }
