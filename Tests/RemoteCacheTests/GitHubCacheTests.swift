@@ -1,5 +1,6 @@
 import Foundation
 import HTTP
+import Interfaces
 import OCI
 import RegistryFixtures
 import Synchronization
@@ -60,6 +61,25 @@ import Testing
         #expect(server.stored.map(\.bytes) == [bytes + [0]])
         #expect(http.requests.filter { $0.target.contains("comp=block&") }.map(\.body.count) == [10, 10, 10, 1])
         try await http.stop()
+    }
+
+    /// The response is that of github.com/actions/toolkit/pull/2429, where a denied write is only a warning.
+    @Test func `a read-only token makes a refused export a warning with the reason`() async throws {
+        let reason = "cache write denied: token has no writable scopes"
+        let server = try await LoopbackHTTPServer.start { _ in
+            .init(200, body: Array(#"{"ok":false,"message":"\#(reason)"}"#.utf8))
+        }
+        let error = await #expect(throws: RemoteCacheError.self) {
+            try await GitHubCache(options(server.host)).finish(CacheConfig(), blobs: [:])
+        }
+        #expect(error?.description.hasSuffix("failed to reserve cache: " + reason) == true)
+        for permission in [1, 3] {
+            let claims = #"{"ac":"[{\"Scope\":\"refs/heads/main\",\"Permission\":\#(permission)}]"}"#
+            let token = "e30.\(Data(claims.utf8).base64EncodedString()).c2ln"
+            let option = CacheOption(type: "gha", attributes: ["token": token, "url_v2": "http://" + server.host])
+            #expect(try CacheTarget(exporting: option).ignoresErrors == (permission == 1))
+        }
+        try await server.stop()
     }
 
     @Test func `the branch scopes are read from the token`() throws {

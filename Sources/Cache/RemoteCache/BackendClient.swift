@@ -5,7 +5,7 @@ internal import HTTP
 struct BackendClient: Sendable {
     /// The maximum size of a response other than a blob.
     static let documentBytesMax = 1 << 20
-    private static let messageLengthMax = 500
+    static let messageLengthMax: Int = 500
 
     /// The backend's name in error messages.
     let backend: String

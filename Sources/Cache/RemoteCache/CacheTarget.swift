@@ -52,7 +52,10 @@ package struct CacheTarget: Sendable, Hashable {
         ignoresErrors = Self.ignoresErrors(option)
         switch backend {
         case .registry, .directory: try readLayout(attributes)
-        case .inline, .github, .bucket: break
+        case .github(let options):
+            // GitHub decides by a workflow's trigger whether it may write, and its own cache action only warns.
+            if (try? GitHubToken(options.token))?.isReadOnly == true { ignoresErrors = true }
+        case .inline, .bucket: break
         }
     }
 

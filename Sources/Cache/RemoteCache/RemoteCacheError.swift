@@ -11,6 +11,8 @@ package enum RemoteCacheError: Error, Sendable, Hashable, CustomStringConvertibl
     case missingDescriptor(Digest, String)
     /// The backend returned an unsuccessful HTTP status.
     case httpStatus(status: Int, message: String, backend: String)
+    /// The backend declined a write, for the given reason.
+    case refused(String, backend: String)
     /// The connection to the backend failed or broke.
     case unreachable(String, backend: String)
     /// A `local` cache was requested without a client session.
@@ -21,7 +23,7 @@ package enum RemoteCacheError: Error, Sendable, Hashable, CustomStringConvertibl
         switch self {
         case .unreachable: true
         case .httpStatus(let status, _, _): status == 408 || status == 429 || status >= 500
-        case .missing, .digestMismatch, .malformed, .missingDescriptor, .noSession: false
+        case .missing, .digestMismatch, .malformed, .missingDescriptor, .refused, .noSession: false
         }
     }
 
@@ -34,6 +36,7 @@ package enum RemoteCacheError: Error, Sendable, Hashable, CustomStringConvertibl
         case .missingDescriptor(let digest, let reason): "missing blob \(digest): \(reason)"
         case .httpStatus(let status, let message, let backend):
             "\(backend) returned status \(status)\(message.isEmpty ? "" : ": " + message); check its name and the permissions"
+        case .refused(let reason, let backend): "\(backend) refused a write: \(reason)"
         case .unreachable(let reason, let backend): "cannot reach \(backend): \(reason)"
         case .noSession: "local cache exporter/importer requires session"
         }

@@ -29,6 +29,8 @@ struct GitHubService: Sendable {
 
     private struct Response: Decodable {
         var ok: Bool?
+        /// The reason for a refusal.
+        var message: String?
         var signedUploadUrl: String?
         var signedDownloadUrl: String?
         var matchedKey: String?
@@ -54,15 +56,20 @@ struct GitHubService: Sendable {
     func save(_ key: String, _ source: () async throws -> HTTPBody) async throws -> Bool {
         guard let reserved = try await call("CreateCacheEntry", Request(key: key)) else { return false }
         guard reserved.ok == true, let url = reserved.signedUploadUrl else {
-            throw RemoteCacheError.malformed("failed to reserve cache", backend: requests.backend)
+            throw refusal("failed to reserve cache", reserved)
         }
         let source = try await source()
         try await upload(source, to: url)
         let done = try await call("FinalizeCacheEntryUpload", Request(key: key, sizeBytes: source.size))
         guard done?.ok == true else {
-            throw RemoteCacheError.malformed("failed to commit cache", backend: requests.backend)
+            throw refusal("failed to commit cache", done)
         }
         return true
+    }
+
+    private func refusal(_ summary: String, _ response: Response?) -> RemoteCacheError {
+        let reason: Substring = (response?.message ?? "").prefix(BackendClient.messageLengthMax)
+        return .refused(reason.isEmpty ? summary : "\(summary): \(reason)", backend: requests.backend)
     }
 
     /// Calls a method of the service.

@@ -42,6 +42,8 @@ struct GitHubToken: Sendable, Hashable {
         self.scopes = Array(scopes.prefix(Self.scopesMax))
     }
 
+    var isReadOnly: Bool { !scopes.contains(where: \.isWritable) }
+
     /// The last writable scope; as in BuildKit, empty if there is none.
     var writableScope: String { scopes.last(where: \.isWritable)?.name ?? "" }
 
