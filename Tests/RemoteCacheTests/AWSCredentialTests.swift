@@ -3,6 +3,7 @@ import Foundation
 import GoFormats
 import HTTP
 import RegistryFixtures
+import Synchronization
 import Testing
 
 @testable import RemoteCache
@@ -23,25 +24,58 @@ import Testing
         [profile chained]
         role_arn = arn
         source_profile = default
+        external_id = x
+        [profile own]
+        role_arn = arn
+        source_profile = own
+        aws_access_key_id = O
+        aws_secret_access_key = o
+        [profile loop]
+        role_arn = arn
+        source_profile = loop
+        [profile machine]
+        role_arn = arn
+        credential_source = Ec2InstanceMetadata
+        ec2_metadata_service_endpoint_mode = IPv6
+        ec2_metadata_v1_disabled = true
+        [profile program]
+        credential_process = "/a b/c" --role "d#e" ; a comment
+        s3 =
+          credential_process = nested
+        [profile sso]
+        sso_session = company
         """,
     ]
 
     private static func source(_ environment: [String: String]) throws -> AWSCredentialSource {
-        try AWSCredentialSource(environment: environment.merging(["HOME": "/home"]) { own, _ in own }) { files[$0] }
+        try AWSCredentialSource(
+            AWSSettings(environment: environment.merging(["HOME": "/home"]) { own, _ in own }) { files[$0] })
     }
+
+    private static var now: Int64 { Int64(Date().timeIntervalSince1970) }
 
     @Test func `credential sources are tried in the same order as in the AWS SDK`() throws {
         var environment = ["HOME": "/nowhere"]
         let steps: [([String: String], AWSCredentialSource)] = [
-            ([:], .instance(endpoint: "http://169.254.169.254")),
+            ([:], .instance(endpoint: "http://169.254.169.254", allowsVersion1: true)),
             (["AWS_CONTAINER_CREDENTIALS_FULL_URI": "http://agent/"], .container(url: "http://agent/")),
             (["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI": "/v2"], .container(url: "http://169.254.170.2/v2")),
             (["HOME": "/home", "AWS_PROFILE": ""], .keys(.init(id: "D", secret: "d/+=", sessionToken: nil))),
             (["AWS_PROFILE": "ci"], .keys(.init(id: "C", secret: "c", sessionToken: "t"))),
-            (["AWS_PROFILE": "web"], .webIdentity(tokenFile: "/token", role: "arn", sessionName: "peerbuild")),
+            (["AWS_PROFILE": "web"], .webIdentity(.init(arn: "arn"), tokenFile: "/token")),
+            (
+                ["AWS_PROFILE": "chained"],
+                .role(.init(arn: "arn", externalID: "x"), source: .keys(.init(id: "D", secret: "d/+=")))
+            ),
+            (["AWS_PROFILE": "own"], .role(.init(arn: "arn"), source: .keys(.init(id: "O", secret: "o")))),
+            (
+                ["AWS_PROFILE": "machine"],
+                .role(.init(arn: "arn"), source: .instance(endpoint: "http://[fd00:ec2::254]", allowsVersion1: false))
+            ),
+            (["AWS_PROFILE": "program"], .process(command: #""/a b/c" --role "d#e""#)),
             (
                 ["AWS_WEB_IDENTITY_TOKEN_FILE": "/f", "AWS_ROLE_ARN": "r", "AWS_ROLE_SESSION_NAME": "n"],
-                .webIdentity(tokenFile: "/f", role: "r", sessionName: "n")
+                .webIdentity(.init(arn: "r", sessionName: "n"), tokenFile: "/f")
             ),
             (
                 ["AWS_ACCESS_KEY_ID": "E", "AWS_SECRET_ACCESS_KEY": "e", "AWS_SESSION_TOKEN": "s"],
@@ -55,7 +89,8 @@ import Testing
     }
 
     @Test(arguments: [
-        (["AWS_PROFILE": "chained"], "uses role_arn"), (["AWS_PROFILE": "typo"], "names typo"),
+        (["AWS_PROFILE": "sso"], "uses sso_session"), (["AWS_PROFILE": "loop"], "leads back to loop"),
+        (["AWS_PROFILE": "typo"], "names typo"),
         (["HOME": "/nowhere", "AWS_EC2_METADATA_DISABLED": "true"], "add access_key_id"),
     ])
     func `an unusable credential source does not fall back to another identity`(
@@ -109,11 +144,100 @@ import Testing
         ]
         let environment = (environments[source] ?? [:]).merging(["HOME": "/nowhere"]) { $1 }
         let credentials = AWSCredentials(given: nil, environment: environment, limits: HTTPLimits())
-        #expect(try await credentials.keys() == .init(id: "ID", secret: "KEY", sessionToken: "SESSION"))
+        #expect(try await credentials.keys(at: Self.now) == .init(id: "ID", secret: "KEY", sessionToken: "SESSION"))
         let count = server.requests.count
-        _ = try await credentials.keys()
+        _ = try await credentials.keys(at: Self.now)
         #expect(server.requests.count == (seconds == 60 ? 2 * count : count))
         try await server.stop()
-        #expect(try await credentials.keys().id == "ID", "a failed renewal leaves valid keys in use")
+        #expect(try await credentials.keys(at: Self.now).id == "ID", "a failed renewal leaves valid keys in use")
+    }
+
+    /// A metadata service at which `token` is the response to the request for a session token.
+    ///
+    /// The SDK for Go goes on without one, except after status 400 (`feature/ec2/imds/token_provider.go`).
+    private func instanceKeys(
+        token: LoopbackHTTPServer.Response, status: Int = 200, _ more: [String: String] = [:]
+    ) async throws -> String {
+        let server = try await LoopbackHTTPServer.start { request in
+            guard request.method == "GET" else { return token }
+            let text = request.target.hasSuffix("/") ? "role" : #"{"AccessKeyId":"ID","SecretAccessKey":"KEY"}"#
+            return .init(status, body: Array(text.utf8))
+        }
+        let environment = ["HOME": "/nowhere", "AWS_EC2_METADATA_SERVICE_ENDPOINT": "http://" + server.host]
+        let credentials = AWSCredentials(given: nil, environment: environment.merging(more) { $1 }, limits: .init())
+        let result: String
+        do { result = try await credentials.keys(at: Self.now).id } catch { result = "\(error)" }
+        try await server.stop()
+        return result
+    }
+
+    @Test func `an instance role is read without a session token, if that is allowed`() async throws {
+        let lost = LoopbackHTTPServer.Response(200, silentAfter: -1)
+        #expect(try await instanceKeys(token: lost) == "ID")
+        #expect(try await instanceKeys(token: .init(405)) == "ID")
+        #expect(try await instanceKeys(token: .init(400)).contains("status 400"))
+        #expect(try await instanceKeys(token: lost, status: 401).contains("hop limit"))
+        #expect(try await instanceKeys(token: lost, ["AWS_EC2_METADATA_V1_DISABLED": "true"]).contains("hop limit"))
+    }
+
+    /// `aws_signing_helper update` of IAM Roles Anywhere rewrites the file.
+    @Test func `keys are read again after a minute, and survive an empty file`() async throws {
+        let server = try await Self.services(expiring: 3600)
+        let file = try AWSProfileFile(keyID: "first")
+        var environment = file.environment
+        environment["AWS_EC2_METADATA_DISABLED"] = nil
+        environment["AWS_EC2_METADATA_SERVICE_ENDPOINT"] = "http://" + server.host
+        let credentials = AWSCredentials(given: nil, environment: environment, limits: HTTPLimits())
+        #expect(try await credentials.keys(at: 0).id == "first")
+        try file.write(keyID: "second")
+        #expect(try await credentials.keys(at: 59).id == "first")
+        #expect(try await credentials.keys(at: 60).id == "second")
+        try file.write("")
+        #expect(try await credentials.keys(at: 120).id == "second")
+        try await server.stop()
+    }
+
+    /// The output is that of `credentials/processcreds`, and STS throttles with status 400 (`aws/retry/standard.go`).
+    @Test func `a role is assumed with the keys of a program, also if STS throttles`() async throws {
+        let count = Atomic(0)
+        let server = try await LoopbackHTTPServer.start { _ in
+            count.add(1, ordering: .relaxed).newValue == 1
+                ? .init(400, body: Array("<ErrorResponse><Error><Code>Throttling</Code></Error></ErrorResponse>".utf8))
+                : .init(200, body: Array("<AccessKeyId>ID</AccessKeyId><SecretAccessKey>K</SecretAccessKey>".utf8))
+        }
+        let file = try AWSProfileFile(keyID: "unused")
+        try file.write(
+            """
+            [default]
+            role_arn = arn:aws:iam::1:role/r
+            source_profile = program
+            external_id = x
+            region = eu-west-1
+            endpoint_url = http://\(server.host)
+            [program]
+            credential_process = echo '{"Version":1,"AccessKeyId":"P","SecretAccessKey":"p","SessionToken":"t"}'
+            """)
+        let credentials = AWSCredentials(given: nil, environment: file.environment, limits: HTTPLimits())
+        #expect(try await credentials.keys(at: Self.now).id == "ID")
+        let request = try #require(server.requests.last)
+        #expect(
+            String(decoding: request.body, as: UTF8.self)
+                == "Action=AssumeRole&ExternalId=x&RoleArn=arn%3Aaws%3Aiam%3A%3A1%3Arole%2Fr"
+                + "&RoleSessionName=peerbuild&Version=2011-06-15")
+        let authorization = try #require(request.header("Authorization"))
+        #expect(authorization.contains("Credential=P/") && authorization.contains("/eu-west-1/sts/"))
+        #expect(request.header("x-amz-security-token") == "t")
+        try await server.stop()
+    }
+
+    @Test(arguments: [
+        ("printf secret; exit 3", 60, "exited with 3"), ("yes secret", 60, "too much"), ("sleep 60", 0, "timed out"),
+    ])
+    func `a failed credential program is reported without its output`(command: String, seconds: Int, text: String) async
+    {
+        let error = await #expect(throws: AWSCredentialError.self) {
+            try await AWSCredentialProcess.output(of: command, timeout: .seconds(seconds))
+        }
+        #expect(error?.cause.contains(text) == true && error?.cause.contains("secret") == false)
     }
 }

@@ -62,11 +62,12 @@ import Testing
         #expect(options.names == ["one", "two"])
         #expect(options.manifestsPrefix == "p/manifests/" && options.blobsPrefix == "p/blobs/")
         #expect(options.refresh == .seconds(5400))
-        #expect(address(options) == "http://b.localhost:9000")
+        options.bucket = "bkt"
+        #expect(address(options) == "http://bkt.localhost:9000")
         options.usesPathStyle = true
-        #expect(address(options) == "http://localhost:9000/b")
+        #expect(address(options) == "http://localhost:9000/bkt")
         options.endpoint = nil
-        #expect(address(options) == "https://b.s3.r.amazonaws.com")
+        #expect(address(options) == "https://bkt.s3.r.amazonaws.com")
         options.bucket = "with.dots"
         #expect(address(options) == "https://s3.r.amazonaws.com/with.dots")
     }

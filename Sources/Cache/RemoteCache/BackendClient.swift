@@ -9,8 +9,8 @@ struct BackendClient: Sendable {
 
     /// The backend's name in error messages.
     let backend: String
-    private let client: HTTPClient
-    private let backoff: Backoff
+    let client: HTTPClient
+    let backoff: Backoff
 
     /// `attemptsMax` bounds the attempts of one request, in addition to `limits.retryTimeout`.
     init(backend: String, limits: HTTPLimits, attemptsMax: Int = .max, environment: HTTPEnvironment = .process) {
@@ -48,7 +48,12 @@ struct BackendClient: Sendable {
 
     /// Converts an unsuccessful response to an error.
     func responseError(_ response: HTTPResponse) async -> RemoteCacheError {
-        error(status: response.status, body: String(decoding: (try? await body(of: response)) ?? [], as: UTF8.self))
+        error(status: response.status, body: await errorText(of: response))
+    }
+
+    /// Returns the body of an unsuccessful response; empty if it cannot be read.
+    func errorText(of response: HTTPResponse) async -> String {
+        String(decoding: (try? await body(of: response)) ?? [], as: UTF8.self)
     }
 
     func error(status: Int, body: String) -> RemoteCacheError {
@@ -81,20 +86,16 @@ struct BackendClient: Sendable {
 
     /// Downloads `size` bytes in order, and resumes at the same offset after a broken connection.
     ///
-    /// `make` creates the request for the bytes from an offset.
+    /// `open` requests the bytes from an offset.
     func download(
         size: Int64, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void,
-        _ make: @Sendable (_ offset: Int64) async throws -> HTTPRequest
+        _ open: (_ offset: Int64) async throws -> HTTPResponse
     ) async throws {
         var offset: Int64 = 0
         var resumes = backoff
         while offset < size {
             let start = offset
-            let response = try await send {
-                var request = try await make(start)
-                request.transfersBlob = true
-                return request
-            }
+            let response: HTTPResponse = try await open(start)
             guard var skip = response.bytes(before: offset) else { throw await responseError(response) }
             do {
                 for try await bytes in response.body {

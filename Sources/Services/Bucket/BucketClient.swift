@@ -72,8 +72,7 @@ package final class BucketClient: CacheBucket {
             throw BucketError(.denied, "an AWS file of the node cannot be used", remedy: error.cause)
         } catch {
             throw BucketError(
-                .unreachable, "the cache bucket's region is empty, or its endpoint is no URL",
-                remedy: "start AWS_ENDPOINT_URL or the profile's endpoint_url with https:// or http://")
+                .unreachable, "the cache bucket's region or endpoint cannot be used", remedy: "\(error)")
         }
         self.settings = settings
         self.claims = claims

@@ -45,10 +45,13 @@ struct GitHubCache: CacheReader, CacheWriter {
 
     func read(_ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
         try await service.requests.download(size: descriptor.size, piece) { offset in
-            // Signed URLs expire, so each attempt requests a new one.
-            var request = HTTPRequest(url: try await address(of: descriptor))
-            if offset > 0 { request.set("Range", "bytes=\(offset)-") }
-            return request
+            try await service.requests.send {
+                // Signed URLs expire, so each attempt requests a new one.
+                var request: HTTPRequest = HTTPRequest(url: try await address(of: descriptor))
+                request.transfersBlob = true
+                if offset > 0 { request.set("Range", "bytes=\(offset)-") }
+                return request
+            }
         }
     }
 

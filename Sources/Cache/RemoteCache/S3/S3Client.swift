@@ -22,7 +22,7 @@ package struct S3Client: Sendable {
     /// The time for which a failed upload waits until its parts are deleted.
     private static let abortTimeout = Duration.seconds(5)
 
-    let requests: BackendClient
+    var requests: BackendClient { service.requests }
     /// Larger objects are uploaded in parts, so that a broken connection repeats only one.
     ///
     /// S3 demands at least 5 MiB.
@@ -33,20 +33,23 @@ package struct S3Client: Sendable {
     package var willSend: @Sendable (String) -> Void = { _ in }
     private let options: S3Options
     private let credentials: AWSCredentials
+    private let service: AWSClient
 
     /// `environment` locates the node's own credentials.
     package init(_ options: S3Options, limits: HTTPLimits, environment: [String: String]) {
         self.options = options
         credentials = AWSCredentials(given: options.keys, environment: environment, limits: limits)
-        requests = BackendClient(
+        let requests: BackendClient = BackendClient(
             backend: "bucket \(options.bucket) at \(options.origin.host)", limits: limits,
             attemptsMax: options.attemptsMax)
+        service = AWSClient(requests, credentials: credentials)
     }
 
     /// Downloads an object of `size` bytes in order.
     func read(_ key: String, size: Int64, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
         try await requests.download(size: size, piece) { offset in
-            try await request("GET", key, headers: offset > 0 ? ["range": "bytes=\(offset)-"] : [:])
+            let headers: [String: String] = offset > 0 ? ["range": "bytes=\(offset)-"] : [:]
+            return try await service.send(request("GET", key, headers: headers, transfersBlob: true))
         }
     }
 
@@ -127,7 +130,7 @@ package struct S3Client: Sendable {
     /// Stores an object, unless `body` does not have that digest.
     package func put(_ key: String, _ body: HTTPBody, digest: Digest) async throws {
         guard body.size > partBytes else {
-            _ = try await result(of: send("PUT", key, body: body, digest: digest))
+            _ = try await service.result(request("PUT", key, body: body, digest: digest))
             return
         }
         let parts = ranges(ofSize: body.size)
@@ -135,9 +138,9 @@ package struct S3Client: Sendable {
         let (whole, digests) = try await BlockingThread.runCancellable { try Self.digests(of: parts, in: body, $0) }
         guard whole == digest else { throw RemoteCacheError.digestMismatch(digest, backend: "the node's store") }
         try await upload(key, partCount: parts.count) { index, query in
-            let response = try await send("PUT", key, query: query, body: body[parts[index]], digest: digests[index])
-            _ = try await result(of: response)
-            return response.header("ETag")
+            try await service.result(
+                request("PUT", key, query: query, body: body[parts[index]], digest: digests[index])
+            ).tag
         }
     }
 
@@ -147,17 +150,19 @@ package struct S3Client: Sendable {
         guard size > copyBytesMax else {
             // S3 allows it only with new metadata.
             let headers = [
-                "x-amz-copy-source": source, "x-amz-metadata-directive": "REPLACE", "x-amz-meta-updated-at": Self.now(),
+                "x-amz-copy-source": source, "x-amz-metadata-directive": "REPLACE",
+                "x-amz-meta-updated-at": AWSSignature.timestamp(UnixTime.seconds),
             ]
-            _ = try await result(of: send("PUT", key, headers: headers, body: HTTPBody([])))
+            _ = try await service.result(request("PUT", key, headers: headers, body: HTTPBody([])))
             return
         }
         let parts = ranges(ofSize: size)
         try await upload(key, partCount: parts.count) { index, query in
             let range = "bytes=\(parts[index].lowerBound)-\(parts[index].upperBound - 1)"
             let headers = ["x-amz-copy-source": source, "x-amz-copy-source-range": range]
-            let copied = try await result(of: send("PUT", key, query: query, headers: headers, body: HTTPBody([])))
-            return BackendClient.element("ETag", in: copied)
+            let copied = try await service.result(
+                request("PUT", key, query: query, headers: headers, body: HTTPBody([])))
+            return BackendClient.element("ETag", in: copied.text)
         }
     }
 
@@ -189,8 +194,8 @@ package struct S3Client: Sendable {
     private func upload(
         _ key: String, partCount: Int, sendPart: @escaping @Sendable (Int, String) async throws -> String?
     ) async throws {
-        let created = try await result(of: send("POST", key, query: "uploads=", body: HTTPBody([])))
-        let id = try required(BackendClient.element("UploadId", in: created), "UploadId")
+        let created = try await service.result(request("POST", key, query: "uploads=", body: HTTPBody([])))
+        let id = try required(BackendClient.element("UploadId", in: created.text), "UploadId")
         let query = "uploadId=" + PercentEncoding.encode(id)
         do {
             let parts = try await (0..<partCount).concurrentMap(limit: options.uploadParallelism) { index in
@@ -198,7 +203,8 @@ package struct S3Client: Sendable {
                 return "<Part><PartNumber>\(index + 1)</PartNumber><ETag>\(tag)</ETag></Part>"
             }
             let list = Array("<CompleteMultipartUpload>\(parts.joined())</CompleteMultipartUpload>".utf8)
-            _ = try await result(of: send("POST", key, query: query, body: HTTPBody(list), digest: Digest.of(list)))
+            _ = try await service.result(
+                request("POST", key, query: query, body: HTTPBody(list), digest: Digest.of(list)))
         } catch {
             // Parts cost money until they are deleted, so a cancelled upload deletes them too.
             _ = await Task {
@@ -218,44 +224,36 @@ package struct S3Client: Sendable {
 
     // MARK: Requests
 
-    /// Returns the response to a write; a copy and the end of an upload can fail after their status 200.
-    private func result(of response: HTTPResponse) async throws -> String {
-        let text = String(decoding: try await requests.document(response), as: UTF8.self)
-        guard !text.contains("<Error>") else { throw requests.error(status: response.status, body: text) }
-        return text
+    /// Sends a request with retries; see `AWSClient.send`.
+    func send(
+        _ method: String, _ key: String, query: String = "", headers: [String: String] = [:], body: HTTPBody? = nil
+    ) async throws -> HTTPResponse {
+        try await service.send(request(method, key, query: query, headers: headers, body: body))
     }
 
-    /// Sends a request with retries; `query` is escaped and sorted, and `digest` is that of the body.
-    func send(
+    /// Describes a request; `query` is escaped and sorted, and `digest` is that of the body.
+    ///
+    /// A signature includes the time and expires after 15 minutes, so each attempt is signed again.
+    private func request(
         _ method: String, _ key: String, query: String = "", headers: [String: String] = [:], body: HTTPBody? = nil,
-        digest: Digest = Digest.of([])
-    ) async throws -> HTTPResponse {
-        // A signature includes the time and expires after 15 minutes, so each attempt is signed again.
-        try await requests.send {
-            try await request(method, key, query: query, headers: headers, body: body, digest: digest)
+        digest: Digest = Digest.of([]), transfersBlob: Bool = false
+    ) -> AWSClient.Maker {
+        { [self] time in
+            let keys: S3Options.Keys = try await credentials.keys(at: time)
+            willSend(method)
+            let origin: (scheme: String, host: String, path: String) = options.origin
+            let path: String = origin.path + "/" + AWSSignature.escaped(key)
+            var signed: [String: String] = headers
+            signed["host"] = origin.host
+            // A server may consume the body of a POST that looks like a form.
+            if method == "POST" { signed["content-type"] = "application/octet-stream" }
+            let all: [String: String] = AWSSignature(keys: keys, region: options.region).sign(
+                method, path: path, query: query, headers: signed, payload: digest, time: AWSSignature.timestamp(time))
+            let url: String = origin.scheme + origin.host + path
+            var request: HTTPRequest = HTTPRequest(method, url: query.isEmpty ? url : "\(url)?\(query)", body: body)
+            request.transfersBlob = transfersBlob || body != nil
+            for (name, value) in all.sorted(by: { $0.key < $1.key }) { request.set(name, value) }
+            return AWSClient.Attempt(request: request, keys: keys)
         }
     }
-
-    private func request(
-        _ method: String, _ key: String, query: String = "", headers: [String: String], body: HTTPBody? = nil,
-        digest: Digest = Digest.of([])
-    ) async throws -> HTTPRequest {
-        let signature = AWSSignature(keys: try await credentials.keys(), region: options.region)
-        willSend(method)
-        let origin = options.origin
-        let path = origin.path + "/" + AWSSignature.escaped(key)
-        var signed = headers
-        signed["host"] = origin.host
-        // A server may consume the body of a POST that looks like a form.
-        if method == "POST" { signed["content-type"] = "application/octet-stream" }
-        let all = signature.sign(method, path: path, query: query, headers: signed, payload: digest, time: Self.now())
-        let url = origin.scheme + origin.host + path
-        var request = HTTPRequest(method, url: query.isEmpty ? url : "\(url)?\(query)", body: body)
-        request.transfersBlob = body != nil
-        for (name, value) in all.sorted(by: { $0.key < $1.key }) { request.set(name, value) }
-        return request
-    }
-
-    /// Returns the current time in the format of signatures: `20130524T000000Z`.
-    private static func now() -> String { Timestamp(seconds: UnixTime.seconds).rfc3339.filter { !"-:".contains($0) } }
 }

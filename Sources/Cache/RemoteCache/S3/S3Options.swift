@@ -1,3 +1,5 @@
+internal import HTTP
+
 /// The options of the cache type `s3`, for Amazon S3 and compatible services.
 package struct S3Options: Sendable, Hashable {
     static let attributes: Set<String> = [
@@ -31,6 +33,7 @@ package struct S3Options: Sendable, Hashable {
     package var attemptsMax: Int
     /// The parts of one object that are uploaded at once.
     package var uploadParallelism: Int
+    private let amazon: AWSEndpoints
 
     /// AWS access keys.
     package struct Keys: Sendable, Hashable {
@@ -41,25 +44,29 @@ package struct S3Options: Sendable, Hashable {
 
     /// Locates a bucket for the node's own credentials; a server other than Amazon's gets the bucket in the path.
     package init(bucket: String, region: String?, endpoint: String?, environment: [String: String]) throws {
-        let environment = environment.filter { !$1.isEmpty }
-        let profile = try AWSCredentialSource.profile(in: environment, read: AWSCredentials.read)
-        let regions = [region, environment["AWS_REGION"], environment["AWS_DEFAULT_REGION"], profile["region"]]
-        let endpoints = [
-            endpoint, environment["AWS_ENDPOINT_URL_S3"], environment["AWS_ENDPOINT_URL"], profile["endpoint_url"],
+        let settings: AWSSettings = try AWSSettings(environment: environment)
+        let values: [String: String?] = [
+            "bucket": bucket, "region": region ?? settings.region ?? AWSEndpoints.defaultRegion,
+            "endpoint_url": endpoint, "use_path_style": "true",
         ]
-        let (region, endpoint) = (regions.compactMap(\.self).first ?? "us-east-1", endpoints.compactMap(\.self).first)
-        let values = ["bucket": bucket, "region": region, "endpoint_url": endpoint, "use_path_style": "true"]
-        try self.init(RemoteCacheAttributes(values: values.compactMapValues(\.self)), environment: environment)
+        try self.init(RemoteCacheAttributes(values: values.compactMapValues { $0 }), settings: settings)
     }
 
     /// The node's `environment` supplies a bucket, a region and an endpoint that the attributes leave out.
     init(_ attributes: RemoteCacheAttributes, environment: [String: String] = [:]) throws(CacheOptionError) {
-        let defaults = [
-            "bucket": environment["AWS_BUCKET"], "region": environment["AWS_REGION"],
-            "endpoint_url": environment["AWS_ENDPOINT_URL_S3"] ?? environment["AWS_ENDPOINT_URL"],
+        // A client with its own keys does not depend on the node's files.
+        let settings: AWSSettings? = try? AWSSettings(environment: environment)
+        try self.init(attributes, settings: settings ?? AWSSettings(variables: environment))
+    }
+
+    private init(_ attributes: RemoteCacheAttributes, settings: AWSSettings) throws(CacheOptionError) {
+        let defaults: [String: String?] = [
+            "bucket": settings.variable("bucket"), "region": settings.variable("region"),
+            "endpoint_url": settings.endpoint(of: "s3"),
         ]
-        let attributes = RemoteCacheAttributes(
+        let attributes: RemoteCacheAttributes = RemoteCacheAttributes(
             values: defaults.compactMapValues(\.self).merging(attributes.values) { $1 })
+        amazon = AWSEndpoints(settings)
         bucket = try attributes.required(
             "bucket", "bucket ($AWS_BUCKET) not set for s3 cache", remedy: "add bucket=NAME")
         region = try attributes.required(
@@ -81,7 +88,11 @@ package struct S3Options: Sendable, Hashable {
             throw .value(
                 name: "retry_mode", value: mode, remedy: "retry_mode must be \"standard\" or \"adaptive\"")
         }
-        guard var endpoint = attributes["endpoint_url"], !endpoint.isEmpty else { return }
+        if region == "aws-global" { region = AWSEndpoints.defaultRegion }
+        guard var endpoint: String = attributes["endpoint_url"], !endpoint.isEmpty else {
+            try amazon.check(region: region)
+            return
+        }
         while endpoint.hasSuffix("/") { endpoint.removeLast() }
         guard endpoint.hasPrefix("https://") || endpoint.hasPrefix("http://") else {
             throw .value(
@@ -92,16 +103,16 @@ package struct S3Options: Sendable, Hashable {
 
     /// The scheme, host and path prefix of the bucket's URLs.
     package var origin: (scheme: String, host: String, path: String) {
-        guard let endpoint, let start = endpoint.firstRange(of: "://") else {
-            // Amazon's wildcard certificate does not cover bucket names with dots.
-            return bucket.contains(".")
-                ? ("https://", "s3.\(region).amazonaws.com", "/" + bucket)
-                : ("https://", "\(bucket).s3.\(region).amazonaws.com", "")
-        }
-        let scheme = String(endpoint[..<start.upperBound])
-        let rest = endpoint[start.upperBound...]
-        let host = String(rest.prefix { $0 != "/" })
-        let path = String(rest.dropFirst(host.count))
-        return usesPathStyle ? (scheme, host, path + "/" + bucket) : (scheme, bucket + "." + host, path)
+        let url: String = endpoint ?? "https://" + amazon.s3(in: region)
+        let scheme: String = url.hasPrefix("http://") ? "http://" : "https://"
+        let rest: Substring = url.dropFirst(scheme.count)
+        let host: String = String(rest.prefix { $0 != "/" })
+        let path: String = String(rest.dropFirst(host.count))
+        // As in BuildKit, `use_path_style` does not apply to Amazon's endpoints.
+        let isInPath: Bool =
+            usesPathStyle && endpoint != nil || AWSEndpoints.isAddress(HTTPAddress(url)?.host ?? host)
+            || !AWSEndpoints.fitsHostName(bucket, usesTLS: scheme == "https://")
+        return isInPath
+            ? (scheme, host, path + "/" + AWSSignature.escaped(bucket)) : (scheme, bucket + "." + host, path)
     }
 }

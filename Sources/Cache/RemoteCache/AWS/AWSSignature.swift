@@ -1,10 +1,11 @@
 internal import GoFormats
 internal import OCI
 
-/// Signs requests to S3 (AWS Signature Version 4, "Authenticating Requests: Using the Authorization Header").
+/// Signs requests (AWS Signature Version 4, "Authenticating Requests: Using the Authorization Header").
 struct AWSSignature: Sendable {
     let keys: S3Options.Keys
     let region: String
+    var service: String = "s3"
 
     /// Returns all headers to send, including the signature.
     ///
@@ -22,10 +23,10 @@ struct AWSSignature: Sendable {
         let lines = sorted.map { "\($0.key):\($0.value)\n" }.joined()
         let canonical = [method, path, query, lines, names, payload.hex].joined(separator: "\n")
         let day = String(time.prefix(8))
-        let scope = "\(day)/\(region)/s3/aws4_request"
+        let scope = "\(day)/\(region)/\(service)/aws4_request"
         let text = ["AWS4-HMAC-SHA256", time, scope, Digest.of(canonical.utf8).hex].joined(separator: "\n")
         var key = Array("AWS4\(keys.secret)".utf8)
-        for part in [day, region, "s3", "aws4_request"] { key = Self.code(of: part, key: key).bytes }
+        for part in [day, region, service, "aws4_request"] { key = Self.code(of: part, key: key).bytes }
         headers["authorization"] =
             "AWS4-HMAC-SHA256 Credential=\(keys.id)/\(scope), SignedHeaders=\(names), "
             + "Signature=\(Self.code(of: text, key: key).hex)"
@@ -39,6 +40,11 @@ struct AWSSignature: Sendable {
         let block = short + [UInt8](repeating: 0, count: blockBytes - short.count)
         let inner = Digest.of(block.map { $0 ^ 0x36 } + Array(text.utf8))
         return Digest.of(block.map { $0 ^ 0x5c } + inner.bytes)
+    }
+
+    /// Formats a Unix second for `sign`.
+    static func timestamp(_ seconds: Int64) -> String {
+        Timestamp(seconds: seconds).rfc3339.filter { !"-:".contains($0) }
     }
 
     /// Escapes an object key for use as a URL path.
