@@ -51,6 +51,34 @@ import Testing
     }
     #endif
 
+    /// acl 2.4.0 falls back from `getxattrat` (464) only on ENOSYS (`libmisc/getxattrat_compat.c`).
+    @Test func `a call that is newer than the filter does not exist, and a forbidden one is not permitted`()
+        async throws
+    {
+        let source = """
+            #include <errno.h>
+            #include <stdio.h>
+            #include <unistd.h>
+            int main(void) {
+                long calls[] = {457, 462, 464, 511, 548, 2000, 425, 430};
+                for (int n = 0; n < 8; n++)
+                    if (syscall(calls[n], -1L, 0L, -1L, 0L, 0L, 0L) < 0 && errno == EPERM) printf("%ld ", calls[n]);
+            }
+            """
+        let refused = try await StepFixture.with { fixture in
+            let work = try fixture.snapshots.prepare(over: .scratch)
+            try source.write(toFile: work.path + "/calls.c", atomically: false, encoding: .utf8)
+            let options = ["-static", "-o", work.path + "/calls", work.path + "/calls.c"]
+            try Process.run(URL(filePath: "/usr/bin/gcc"), arguments: options).waitUntilExit()
+            let program = LayerChain([try #require(try fixture.snapshots.commit(work))])
+            return try await fixture.run("/mnt/calls", inputs: [program]) {
+                $0.mounts.append(StepFixture.mount("/mnt", input: 1))
+            }.output
+        }
+        // These are `io_uring_setup` and `fsopen`.
+        #expect(refused == "425 430 ")
+    }
+
     /// Every C library calls `set_tls` at its start, and moby/profiles 0.2.3 allows these on arm64.
     @Test func `the system calls of 32-bit ARM programs are allowed`() {
         let allowed = Set(SeccompProfile.untrusted.rules.filter { $0.action == .allow }.flatMap(\.calls))

@@ -32,15 +32,47 @@ enum SeccompFilter {
             var arguments = rule.condition.map { [argument($0.comparison, $0.value)] } ?? []
             for call in rule.calls {
                 let number = seccomp_syscall_resolve_name(call)
-                // libseccomp is older than this call, which stays forbidden, as with a runtime that does not know it.
+                // libseccomp is older than this call, so `newerCalls` covers it.
                 if number == unknownCall { continue }
                 let result = seccomp_rule_add_array(
                     context, code(of: rule.action), number, UInt32(arguments.count), &arguments)
                 guard result == 0 else { return nil }
             }
         }
-        return exported(context)
+        return exported(context).map { newerCalls + $0 }
     }
+
+    /// The instructions that answer ENOSYS to calls above the last one that libseccomp knows, as runc does.
+    ///
+    /// Programs fall back to an older call only on ENOSYS. From 424 on, new calls have one number on all architectures.
+    private static var newerCalls: [UInt8] {
+        let last: Int32? = (424..<x32Calls.lowerBound).last { number in
+            let name: UnsafeMutablePointer<CChar>? = seccomp_syscall_resolve_num_arch(seccomp_arch_native(), number)
+            defer { free(name) }
+            return name != nil
+        }
+        // `struct sock_filter`: the operation, the instructions to skip if true and if false, and the operand.
+        func instruction(_ code: UInt8, _ operand: UInt32, skip: (UInt8, UInt8) = (0, 0)) -> [UInt8] {
+            [code, 0, skip.0, skip.1] + withUnsafeBytes(of: operand) { Array($0) }
+        }
+        let (load, and, ifAtLeast, finish): (UInt8, UInt8, UInt8, UInt8) = (0x20, 0x54, 0x35, 0x06)
+        let instructions: [[UInt8]] = [
+            instruction(load, 0),
+            instruction(and, ~x32Bit),
+            instruction(ifAtLeast, UInt32(last ?? 423) + 1, skip: (0, 4)),
+            instruction(ifAtLeast, UInt32(x32Calls.lowerBound), skip: (0, 2)),
+            instruction(ifAtLeast, UInt32(x32Calls.upperBound), skip: (0, 2)),
+            instruction(ifAtLeast, firstPrivateARMCall, skip: (1, 0)),
+            instruction(finish, code(of: SeccompProfile.notImplemented)),
+        ]
+        return instructions.flatMap(\.self)
+    }
+
+    /// The numbers that only x32 has, and the bit that marks all its calls.
+    private static let x32Calls: Range<Int32> = 512..<548
+    private static let x32Bit: UInt32 = 0x4000_0000
+    /// __ARM_NR_BASE, above which are calls such as `set_tls`.
+    private static let firstPrivateARMCall: UInt32 = 0x000F_0000
 
     private static func exported(_ context: scmp_filter_ctx) -> [UInt8]? {
         // The largest program fits into a pipe's buffer, so the write cannot block.

@@ -2,7 +2,7 @@ internal import GoFormats
 
 /// The system calls that a sandboxed step may make, equivalent to Docker's default profile for its capabilities.
 ///
-/// All other calls fail with EPERM. The following are excluded because they need a capability that steps lack or affect
+/// Other known calls fail with EPERM. The following are excluded because they need a capability that steps lack or affect
 /// the host: mounts, new namespaces, kernel modules, BPF, kernel keyrings, setting clocks, io_uring, swap, userfaultfd,
 /// NUMA policy and reboot. `SandboxTests` compares the result with that of buildkitd.
 enum SeccompProfile {
@@ -84,7 +84,7 @@ enum SeccompProfile {
 
     /// EPERM, for every call that no rule names.
     static let defaultAction = Action.errno(1)
-    private static let notImplemented = Action.errno(38)
+    static let notImplemented = Action.errno(38)
 
     /// The architectures by their libseccomp names (seccomp_arch_resolve_name(3)), the native one first.
     static var architectures: [String] {
