@@ -106,6 +106,18 @@ import Testing
         }
     }
 
+    /// AWS WAF's core rule set refuses requests without one (`NoUserAgent_HEADER`).
+    @Test(arguments: [nil, "own"]) func `every request has one user agent`(own: String?) async throws {
+        try await Self.with { _ in
+            LoopbackHTTPServer.Response(200)
+        } _: { server, client in
+            var request = HTTPRequest(url: "http://\(server.host)/")
+            if let own { request.set("User-Agent", own) }
+            _ = try await client.send(request)
+            #expect(server.requests.map { $0.header("User-Agent") } == [own ?? "peerbuild"])
+        }
+    }
+
     @Test func `a header with a line break is not sent`() async throws {
         try await Self.with { _ in
             LoopbackHTTPServer.Response(200)

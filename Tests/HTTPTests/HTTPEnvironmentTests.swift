@@ -84,6 +84,26 @@ import Testing
         #expect(SystemAuthorities(replaced, root: root).pem.isEmpty)
     }
 
+    /// HTTP/2's window limits uploads over a distance (moby/buildkit#1420). It has no reason phrases.
+    @Test func `a large upload does not use HTTP 2, even if such a connection is open`() async throws {
+        let files = try DockerRegistry.certificates()
+        defer { try? FileManager.default.removeItem(atPath: files) }
+        let registry = try await DockerRegistry.start(tls: files)
+        defer { registry.stop() }
+        let client = HTTPClient(environment: HTTPEnvironment(["SSL_CERT_FILE": files + "/ca.pem"]))
+        defer { client.shutdown() }
+        var reasons: [String] = []
+        for size in [1_000, 100_000] {
+            let body = HTTPBody([UInt8](repeating: 0, count: size))
+            var request = HTTPRequest("POST", url: "https://\(registry.host)/v2/app/blobs/uploads/", body: body)
+            (request.trust.certificate, request.trust.key) = (files + "/client.pem", files + "/client.key")
+            let response = try await client.send(request)
+            reasons.append(response.reason)
+            await response.discard()
+        }
+        #expect(reasons == ["", "Accepted"])
+    }
+
     @Test func `an authority is trusted through SSL_CERT_FILE or SSL_CERT_DIR`() async throws {
         let (files, other) = (try DockerRegistry.certificates(), try DockerRegistry.certificates())
         defer { for directory in [files, other] { try? FileManager.default.removeItem(atPath: directory) } }

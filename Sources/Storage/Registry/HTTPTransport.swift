@@ -26,7 +26,6 @@ final class HTTPTransport: Sendable {
         _ request: HTTPRequest, endpoint: RegistryEndpoint, host: String, subject: String
     ) async throws -> HTTPResponse {
         var request = request
-        request.set("User-Agent", "peerbuild")
         request.waiting = waiting
         var endpoint = endpoint
         endpoint.settings = endpoint.settings.includingDirectories

@@ -6,6 +6,8 @@ final class CurlTransfer {
     private static let bufferBytes = 512 << 10
     /// The maximum size of a response's headers and trailers, which not every version of libcurl limits.
     private static let headerBytesMax = 256 << 10
+    /// With HTTP/2, many servers accept only this much of a body per round trip (RFC 9113 §6.9.2).
+    private static let initialWindowBytes: Int64 = 65_535
     private static let httpScheme = "http,https"
 
     let transfer: HTTPTransfer
@@ -184,6 +186,10 @@ final class CurlTransfer {
         // Like Go, leave `.` and `..` to the server, for which they may be part of a name or of a signature.
         set(CURLOPT_PATH_AS_IS, 1)
         set(CURLOPT_PROTOCOLS_STR, Self.httpScheme)
+        // Web firewalls refuse requests without this header. The request's own has precedence.
+        set(CURLOPT_USERAGENT, "peerbuild")
+        let isLarge: Bool = request.body?.size ?? 0 > Self.initialWindowBytes
+        set(CURLOPT_HTTP_VERSION, isLarge ? CURL_HTTP_VERSION_1_1 : CURL_HTTP_VERSION_2TLS)
         if request.acceptsGzip { set(CURLOPT_ACCEPT_ENCODING, "gzip") }
         // Do not wait for "100 Continue": an earlier request has already checked the server.
         var headers = request.headers.map { $0.value.isEmpty ? "\($0.name);" : "\($0.name): \($0.value)" } + ["Expect:"]
@@ -210,7 +216,8 @@ final class CurlTransfer {
         set(CURLOPT_TCP_KEEPALIVE, 1)
         set(CURLOPT_TCP_KEEPIDLE, 15)
         set(CURLOPT_TCP_KEEPINTVL, 5)
-        set(CURLOPT_HTTP_VERSION, CURL_HTTP_VERSION_2TLS)
+        // Otherwise the end of a transfer waits for its name lookup, and all transfers of the thread with it.
+        set(CURLOPT_QUICK_EXIT, 1)
         set(CURLOPT_CONNECTTIMEOUT_MS, Int(limits.connectTimeout / .milliseconds(1)))
     }
 
@@ -238,9 +245,11 @@ final class CurlTransfer {
             set(CURLOPT_SSL_VERIFYPEER, 0)
             set(CURLOPT_SSL_VERIFYHOST, 0)
         }
+        let file: String? = trust.authorities.isEmpty ? environment.authorities.path : nil
         setCertificates(
-            CURLOPT_CAINFO_BLOB, environment.authorities.pem + trust.authorities,
+            CURLOPT_CAINFO_BLOB, file == nil ? environment.authorities.pem + trust.authorities : [],
             replacing: [CURLOPT_CAINFO, CURLOPT_CAPATH])
+        if let file { set(CURLOPT_CAINFO, file) }
         if let certificate = trust.certificate { set(CURLOPT_SSLCERT, certificate) }
         if let key = trust.key { set(CURLOPT_SSLKEY, key) }
     }

@@ -1,3 +1,4 @@
+internal import CCurl
 internal import Foundation
 internal import Synchronization
 
@@ -16,6 +17,7 @@ package final class SystemAuthorities: Sendable {
     private let bundles: [String]
     private let directories: [String]
     private let loaded = Mutex<[UInt8]?>(nil)
+    private let file: Mutex<Int32> = Mutex(-1)
 
     /// `SSL_CERT_FILE` replaces the system's bundle, and `SSL_CERT_DIR` its directories, which are below `root`.
     init(_ environment: [String: String], root: String = "") {
@@ -33,6 +35,20 @@ package final class SystemAuthorities: Sendable {
             return pem
         }
     }
+
+    /// The path of a file in memory that contains `pem`; nil if there is none.
+    ///
+    /// libcurl parses a file once for all connections, but bytes for each one, which takes about 50 ms.
+    var path: String? {
+        let pem: [UInt8] = pem
+        return file.withLock { file in
+            if file < 0, !pem.isEmpty { file = peerbuild_curl_memory_file(pem, pem.count) }
+            let path: String = "/proc/self/fd/\(file)"
+            return file >= 0 && access(path, R_OK) == 0 ? path : nil
+        }
+    }
+
+    deinit { file.withLock { if $0 >= 0 { close($0) } } }
 
     private func read() -> [UInt8] {
         // OpenSSL would find only files that are named after the hash of their subject.

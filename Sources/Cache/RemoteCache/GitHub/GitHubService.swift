@@ -85,7 +85,6 @@ struct GitHubService: Sendable {
                 body: HTTPBody(body))
             request.set("Content-Type", "application/json")
             request.set("Authorization", "Bearer \(backend.token)")
-            request.set("User-Agent", "peerbuild")
             return request
         }
         guard (200..<300).contains(response.status) else {

@@ -1,5 +1,7 @@
 #pragma once
 #include <curl/curl.h>
+#include <sys/syscall.h>
+#include <unistd.h>
 
 // `curl_easy_setopt` and similar functions are variadic, so Swift needs one wrapper per value type.
 typedef size_t (*peerbuild_curl_transfer)(char *bytes, size_t size, size_t count, void *context);
@@ -56,4 +58,12 @@ static inline curl_socket_t peerbuild_curl_connected(CURL *easy) {
     curl_socket_t socket = CURL_SOCKET_BAD;
     curl_easy_getinfo(easy, CURLINFO_ACTIVESOCKET, &socket);
     return socket;
+}
+
+// Returns a close-on-exec file in memory with these bytes, or -1.
+static inline int peerbuild_curl_memory_file(const void *bytes, size_t count) {
+    int file = (int)syscall(SYS_memfd_create, "authorities", 1 /* MFD_CLOEXEC */);
+    if (file < 0 || write(file, bytes, count) == (ssize_t)count) return file;
+    close(file);
+    return -1;
 }
