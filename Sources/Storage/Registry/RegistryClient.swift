@@ -11,6 +11,7 @@ package final class RegistryClient: Sendable {
     private let client: HTTPClient
     private let logger: Logger
     private let basicHosts: BasicAuthHosts = BasicAuthHosts()
+    private let mirrorWarnings: MirrorWarnings = MirrorWarnings()
 
     package init(configuration: RegistryConfiguration, logger: Logger) {
         self.configuration = configuration
@@ -66,7 +67,7 @@ package final class RegistryClient: Sendable {
         return Repository(
             reference: reference, configuration: configuration, transport: transport,
             authorizer: Authorizer(credentials: credentials, transport: transport, basicHosts: basicHosts),
-            logger: logger)
+            mirrorWarnings: mirrorWarnings, logger: logger)
     }
 
     /// Closes all connections; the client must not be used afterwards.

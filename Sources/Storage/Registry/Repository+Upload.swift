@@ -18,24 +18,52 @@ extension Repository {
         var offset: Int64 = 0
     }
 
+    /// The sizes of chunks to try after the status 413: Cloudflare's limit is 100 MB, and nginx's default 1 MiB.
+    private static let chunkSizes: [Int64] = [64 << 20, 16 << 20, 4 << 20, 1 << 20]
+
     /// Uploads a blob unless it already exists or can be mounted from one of `mountSources`.
     ///
     /// `mountSources` are repositories of the same registry. `source` is called only if bytes must be sent. `progress`
     /// receives the number of bytes sent so far. After a transient error, only the bytes that the registry lacks are
-    /// sent again, if it can resume uploads.
+    /// sent again, if it can resume uploads. A blob that is too large for one request is sent in chunks.
     @discardableResult
     package func upload(
         _ descriptor: Descriptor, mountSources: [String] = [],
         progress: @escaping @Sendable (_ bytes: Int64) -> Void = { _ in },
         from source: @escaping @Sendable () async throws -> HTTPBody
     ) async throws -> UploadOutcome {
+        while true {
+            let limit: Int64 = min(descriptor.size, requestBytesMax.withLock { $0 })
+            do {
+                return try await upload(descriptor, limit: limit, mountSources, progress, source)
+            } catch let error as RegistryError where error.status == 413 {
+                guard let smaller = Self.chunkSizes.first(where: { $0 < limit }) else { throw error }
+                requestBytesMax.withLock { $0 = min($0, smaller) }
+            }
+        }
+    }
+
+    /// Uploads a blob in requests of at most `limit` bytes.
+    private func upload(
+        _ descriptor: Descriptor, limit: Int64, _ mountSources: [String],
+        _ progress: @escaping @Sendable (Int64) -> Void, _ source: @escaping @Sendable () async throws -> HTTPBody
+    ) async throws -> UploadOutcome {
         let target = pushTarget(subject(of: descriptor.digest))
         let interrupted = Mutex<UploadSession?>(nil)
         let confirmedMax = Mutex<Int64>(0)
         @Sendable func complete(_ session: UploadSession) async throws -> UploadOutcome {
-            interrupted.withLock { $0 = session }
-            confirmedMax.withLock { $0 = max($0, session.offset) }
-            try await put(descriptor, source(), to: session, target, progress: progress)
+            let (start, source): (Int64, HTTPBody) = (session.offset, try await source())
+            let body: HTTPBody = HTTPBody(size: descriptor.size) { offset, count in
+                let bytes: [UInt8] = try source.read(offset, count)
+                progress(offset + Int64(bytes.count))
+                return bytes
+            }
+            var next: UploadSession? = session
+            while let session = next {
+                interrupted.withLock { $0 = UploadSession(url: session.url, offset: start) }
+                confirmedMax.withLock { $0 = max($0, session.offset) }
+                next = try await send(body, of: descriptor.digest, limit: limit, in: session, target)
+            }
             return .uploaded
         }
         return try await retrying {
@@ -141,26 +169,24 @@ extension Repository {
         return response.isOK
     }
 
-    /// Sends the rest of the blob in the request that closes the upload.
-    private func put(
-        _ descriptor: Descriptor, _ source: HTTPBody, to session: UploadSession, _ target: RequestTarget,
-        progress: @escaping @Sendable (Int64) -> Void
-    ) async throws {
-        let url = RegistryURL.adding(
-            query: "digest=" + PercentEncoding.encode(descriptor.digest.description), to: session.url)
-        let body = HTTPBody(size: descriptor.size) { offset, count in
-            let bytes = try source.read(offset, count)
-            progress(offset + Int64(bytes.count))
-            return bytes
-        }
-        var request = HTTPRequest("PUT", url: url, body: body[session.offset..<descriptor.size])
-        if session.offset > 0, session.offset < descriptor.size {
-            request.set("Content-Range", "\(session.offset)-\(descriptor.size - 1)")
+    /// Sends the next chunk of a blob, and returns where the upload continues; nil if the chunk has closed it.
+    private func send(
+        _ blob: HTTPBody, of digest: Digest, limit: Int64, in session: UploadSession, _ target: RequestTarget
+    ) async throws -> UploadSession? {
+        let range: Range<Int64> = session.offset..<min(blob.size, session.offset + limit)
+        // After chunks, not every registry takes content in the closing request; Docker sends none there.
+        let isLast: Bool = limit == blob.size || range.isEmpty
+        let query: String = "digest=" + PercentEncoding.encode(digest.description)
+        let url: String = isLast ? RegistryURL.adding(query: query, to: session.url) : session.url
+        var request: HTTPRequest = HTTPRequest(isLast ? "PUT" : "PATCH", url: url, body: blob[range])
+        if !range.isEmpty, range.count < blob.size {
+            request.set("Content-Range", "\(range.lowerBound)-\(range.upperBound - 1)")
         }
         request.set("Content-Type", "application/octet-stream")
         request.transfersBlob = true
-        let response = try await send(request, to: target)
+        let response: HTTPResponse = try await send(request, to: target)
         guard (200..<300).contains(response.status) else { throw await response.error(target) }
         await response.discard()
+        return isLast ? nil : UploadSession(url: uploadURL(in: response) ?? session.url, offset: range.upperBound)
     }
 }

@@ -21,13 +21,17 @@ package final class Repository: Sendable {
     let corruptBlobs = Mutex<[String: RegistryError]>([:])
     /// For each blob that came from a single one of `locations`, that location.
     let senders = Mutex<[Digest: String]>([:])
+    /// The size of requests, which is lowered when the registry or a proxy in front of it refuses one as too large.
+    let requestBytesMax: Mutex<Int64> = Mutex(.max)
     let logger: Logger
+    private let mirrorWarnings: MirrorWarnings
     private let hasAuthenticatedElsewhere = Atomic(false)
 
     init(
         reference: Reference, configuration: RegistryConfiguration, transport: HTTPTransport, authorizer: Authorizer,
-        logger: Logger
+        mirrorWarnings: MirrorWarnings, logger: Logger
     ) {
+        self.mirrorWarnings = mirrorWarnings
         self.reference = reference
         self.configuration = configuration
         self.transport = transport
@@ -82,12 +86,15 @@ package final class Repository: Sendable {
     /// What every manifest and index has.
     private struct Versioned: Decodable { var schemaVersion: Int }
 
-    /// Returns a blob's descriptor from a HEAD request.
+    /// Returns a blob's descriptor, normally from a HEAD request.
     ///
     /// Only the expected size shows that the response is about the blob, and not a login page.
     package func blob(_ digest: Digest) async throws -> Descriptor {
         try await withPullEndpoints(subject: subject(of: digest)) { [self] target in
-            let response = try await send("HEAD", "blobs/" + digest.description, to: target)
+            let path: String = "blobs/" + digest.description
+            var response = try await send("HEAD", path, to: target)
+            // ECR Public refuses HEAD for blobs (aws/containers-roadmap#2671). The body is dropped unread.
+            if [401, 403, 405].contains(response.status) { response = try await send("GET", path, to: target) }
             guard response.isOK else { throw await response.error(target) }
             guard let size = response.contentLength else { throw target.invalid("the blob has no Content-Length") }
             return Descriptor(mediaType: "application/octet-stream", digest: digest, size: size)
@@ -117,14 +124,33 @@ package final class Repository: Sendable {
                     await response.discard()
                     continue
                 }
-                let bytes = try await response.body(bytesMax: Self.manifestBytesMax, target)
-                guard let index = try? JSONDecoder().decode(ImageIndex.self, from: Data(bytes)) else {
-                    throw target.invalid("the list of referrers is malformed")
-                }
-                return index.manifests
+                return try await referrers(startingWith: response, target)
             }
             return []
         }
+    }
+
+    private static let referrerPagesMax: Int = 50
+
+    /// Reads a list of referrers, and the pages that its `Link` header leads to.
+    private func referrers(startingWith first: HTTPResponse, _ target: RequestTarget) async throws -> [Descriptor] {
+        var (response, found): (HTTPResponse, [Descriptor]) = (first, [])
+        for _ in 0..<Self.referrerPagesMax {
+            let bytes: [UInt8] = try await response.body(bytesMax: Self.manifestBytesMax, target)
+            guard let index = try? JSONDecoder().decode(ImageIndex.self, from: Data(bytes)) else {
+                throw target.invalid("the list of referrers is malformed")
+            }
+            found += index.manifests
+            guard let next = response.header("Link")?.firstMatch(of: /<([^>]+)>\s*;\s*rel="?next/)?.1 else {
+                return found
+            }
+            let origin: String = HTTPAddress(response.url)?.origin ?? target.endpoint.origin
+            var request: HTTPRequest = HTTPRequest(url: RegistryURL.absolute(String(next), origin: origin))
+            request.set("Accept", MediaType.ociIndex)
+            response = try await send(request, to: target)
+            guard response.isOK else { throw await response.error(target) }
+        }
+        throw target.invalid("the list of referrers has more than \(Self.referrerPagesMax) pages")
     }
 
     /// The hosts to pull from: mirrors, then the registry itself.
@@ -205,7 +231,13 @@ package final class Repository: Sendable {
                 return try await body(pullTarget(endpoint, subject: subject))
             } catch let error as RegistryError {
                 logger.debug("mirror skipped", metadata: ["mirror": "\(endpoint.host)", "error": "\(error)"])
-                if error.kind != .notFound { mirrorErrors.append(error) }
+                guard error.kind != .notFound else { continue }
+                mirrorErrors.append(error)
+                if mirrorWarnings.isDue(for: endpoint.host, at: .now) {
+                    logger.warning(
+                        "a mirror failed, and is skipped",
+                        metadata: ["mirror": "\(endpoint.host)", "error": "\(error.reason)"])
+                }
             }
         }
         do {
