@@ -34,19 +34,23 @@ for name in ("issuer", "stranger"):
 MODULUS = encode(bytes.fromhex(openssl("rsa", "-in", "issuer.key", "-noout", "-modulus").decode().split("=")[1]))
 PUBLIC_KEY = {"Public-Key": public_key("stranger")}
 responses, forms = {}, []
+# Entra ID's descriptions have several lines.
+REFUSAL = {"error": "invalid_grant", "error_description": "The grant has expired.\r\nTrace ID: 1"}
 
 
-def answer_with(claims, user_info=None, key="issuer"):
+def answer_with(claims, user_info=None, key="issuer", header=None):
+    header = header or {"alg": "RS256", "kid": "1"}
     claims = {"iss": ISSUER, "aud": "peerbuild", "sub": "dwho", "exp": int(time.time()) + 300, **claims}
-    text = ".".join(encode(json.dumps(part).encode()) for part in ({"alg": "RS256", "kid": "1"}, claims))
-    signature = encode(openssl("dgst", "-sha256", "-sign", f"{key}.key", data=text.encode()))
+    text = ".".join(encode(json.dumps(part).encode()) for part in (header, claims))
+    padding = ["-sigopt", "rsa_padding_mode:pss", "-sigopt", "rsa_pss_saltlen:digest"] if header["alg"][0] == "P" else []
+    signature = encode(openssl("dgst", "-sha" + header["alg"][2:], *padding, "-sign", f"{key}.key", data=text.encode()))
     responses["/token"] = {"id_token": f"{text}.{signature}", "access_token": "access", "refresh_token": "refresh"}
     responses["/user"] = {"sub": claims["sub"], "preferred_username": claims["sub"], "groups": ["shop"], **(user_info or {})}
 
 
 class Provider(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
-        body = json.dumps(responses.get(self.path, {"error": "invalid_grant"})).encode()
+        body = json.dumps(responses.get(self.path, REFUSAL)).encode()
         self.send_response(200 if self.path in responses else 400)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -54,6 +58,7 @@ class Provider(http.server.BaseHTTPRequestHandler):
 
     def do_POST(self):
         forms.append(dict(urllib.parse.parse_qsl(self.rfile.read(int(self.headers["Content-Length"])).decode())))
+        forms[-1]["has_header"] = "Authorization" in self.headers
         self.do_GET()
 
     def log_message(self, *_):
@@ -96,6 +101,8 @@ def attempt(purpose="dashboard", headers=None, claims=None, **options):
     started = accepted("start", {"Purpose": purpose, **(headers or {})})
     query = dict(urllib.parse.parse_qsl(urllib.parse.urlsplit(started["url"]).query))
     assert query["redirect_uri"] == PAGE + "/" and query["code_challenge_method"] == "S256"
+    # Google's guide for web servers: it offers no scope offline_access, and gives refresh tokens only for these.
+    assert (query.get("access_type"), query.get("prompt")) == (("offline", "consent") if purpose == "device" else (None, None))
     attempt.challenge = query["code_challenge"]
     answer_with({"nonce": query["nonce"], **(claims or {})}, **options)
     return {"Attempt": started["attempt"], "State": query["state"], "Code": "code", **(headers or {})}
@@ -110,8 +117,13 @@ finished = attempt()
 token = accepted("finish", finished)["token"]
 assert statuses(token) == [200, 200]
 assert encode(hashlib.sha256(forms[-1]["code_verifier"].encode()).digest()) == attempt.challenge
+# Okta refuses a request with both (ueberauth/oauth2#175).
+assert forms[-1]["has_header"] != ("client_id" in forms[-1])
 refused("used before", "finish", finished)
 assert len(forms) == 1, "the provider got the code twice"
+for header in [{"alg": "RS256"}, {"alg": "PS256", "kid": "1"}, {"alg": "RS512", "kid": "1"}]:
+    accepted("finish", attempt(header=header, claims={"exp": time.time() + 300}))
+    refused("has signed", "finish", attempt(header=header, key="stranger"))
 refused("the state is not", "finish", {**attempt(), "State": attempt()["State"]})
 refused("no attempt", "finish", {**attempt(), "Attempt": ""})
 refused("nonce", "finish", attempt(claims={"nonce": "another"}))
@@ -164,7 +176,7 @@ answer_with({})
 del responses["/token"]["id_token"]
 accepted("renew", renewal)
 del responses["/token"]
-refused("invalid_grant", "renew", renewal)
+refused("(invalid_grant: The grant has expired.)", "renew", renewal)
 
 peerbuild("cert", "revoke", "oidc:dwho", "--addr", f"unix://{workspace}/a.sock")
 assert statuses(token) == [403, 403]

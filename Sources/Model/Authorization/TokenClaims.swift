@@ -3,7 +3,10 @@ internal import GoFormats
 /// The decoded header and payload of an OIDC token, whose signature the caller must verify.
 package struct TokenClaims: Sendable {
     /// The accepted signature algorithms, with the type of key that each needs.
-    private static let keyTypes = ["RS256": "RSA", "ES256": "EC"]
+    private static let keyTypes: [String: String] = [
+        "RS256": "RSA", "RS384": "RSA", "RS512": "RSA", "PS256": "RSA", "PS384": "RSA", "PS512": "RSA", "ES256": "EC",
+        "ES384": "EC", "ES512": "EC",
+    ]
     /// The claims that describe a token and not a person; rules for jobs rely on them.
     private static let protocolClaims: Set = ["iss", "aud", "azp", "client_id", "acr", "amr"]
     private static let clockSkewSeconds: Int64 = 60
@@ -26,7 +29,7 @@ package struct TokenClaims: Sendable {
     package init(header: [UInt8], payload: [UInt8]) throws(LoginError) {
         guard let header = JSONValue(parsing: header), let payload = JSONValue(parsing: payload),
             let algorithm = header["alg"]?.string, header["crit"] == nil, let issuer = payload["iss"]?.string,
-            case .integer(let expiry)? = payload["exp"], case .integer(let start) = payload["nbf"] ?? .integer(0)
+            let expiry = Self.seconds(payload["exp"]), let start = Self.seconds(payload["nbf"] ?? .integer(0))
         else { throw .malformed("the token is not an OIDC token with alg, iss and exp") }
         guard let keyType = Self.keyTypes[algorithm] else {
             throw .denied("the token has the algorithm \(ClientIdentity.escaped(algorithm)); use RS256 or ES256")
@@ -87,6 +90,15 @@ package struct TokenClaims: Sendable {
         let outermost: Substring = claim.prefix { $0 != "." }
         let isElsewhere: Bool = values["_claim_names." + claim] != nil || values["_claim_names." + outermost] != nil
         return isElsewhere || ambiguous.contains(claim) || claim == "groups" && values["hasgroups"] == "true"
+    }
+
+    /// Reads a NumericDate, which may have a fraction (RFC 7519 §2).
+    private static func seconds(_ value: JSONValue?) -> Int64? {
+        switch value {
+        case .integer(let seconds): seconds
+        case .number(let seconds): Int64(exactly: seconds.rounded(.down))
+        default: nil
+        }
     }
 
     private static func text(of value: JSONValue) -> String? {

@@ -20,6 +20,7 @@ final class IdentityProvider: Sendable {
     /// For all requests of one step; shorter than `LoginService.forwardTimeout`.
     private static let timeout = Duration.seconds(9)
     private static let discoveryTTL = Duration.seconds(600)
+    private static let reasonBytesMax: Int = 300
 
     private let settings: LoginSettings
     private let issuer: LoginRule.Issuer
@@ -39,10 +40,14 @@ final class IdentityProvider: Sendable {
         try await contact { [settings] document, _ in
             let offered = document["scopes_supported"]?.elements?.compactMap(\.string) ?? []
             // Only `peerbuild login` renews, and some providers ask for consent to this scope.
-            let offline = ["offline_access"].filter { attempt.purpose == .device && offered.contains($0) }
+            let renews: Bool = attempt.purpose == .device
+            let offline = ["offline_access"].filter { renews && offered.contains($0) }
             let scopes = Set(["openid"] + settings.oauthScopes + offline).sorted()
+            // Google has these in place of the scope. Others ignore the first, and the second is standard.
+            let needsParameters: Bool = renews && !scopes.contains("offline_access")
+            let parameters: String = needsParameters ? "access_type=offline&prompt=consent&" : ""
             let endpoint = try Self.endpoint("authorization_endpoint", in: document)
-            return endpoint + (endpoint.contains("?") ? "&" : "?")
+            return endpoint + (endpoint.contains("?") ? "&" : "?") + parameters
                 + Self.form([
                     "response_type": "code", "client_id": settings.clientID, "redirect_uri": attempt.redirect,
                     "scope": scopes.joined(separator: " "), "state": attempt.state, "nonce": attempt.nonce,
@@ -130,6 +135,8 @@ final class IdentityProvider: Sendable {
             } else {
                 let pair = PercentEncoding.encode(settings.clientID) + ":" + PercentEncoding.encode(secret)
                 request.set("Authorization", "Basic " + Data(pair.utf8).base64EncodedString())
+                // Okta takes it for a second set of credentials.
+                fields["client_id"] = nil
             }
         }
         request.set("Content-Type", "application/x-www-form-urlencoded")
@@ -149,9 +156,14 @@ final class IdentityProvider: Sendable {
         guard (400...403).contains(response.status) else {
             throw LoginError.unavailable("\(request.url) has the status \(response.status)")
         }
-        let reason = JSONValue(parsing: body)?["error"]?.string.map(ClientIdentity.escaped)
-        let remedy = reason == "invalid_grant" ? "sign in again" : "check login.client-id and login.client-secret-file"
-        throw LoginError.denied("\(request.url) has refused the request (\(reason ?? "\(response.status)")); \(remedy)")
+        let refusal: JSONValue? = JSONValue(parsing: body)
+        let code: String = refusal?["error"]?.string ?? "\(response.status)"
+        let remedy = code == "invalid_grant" ? "sign in again" : "check login.client-id and login.client-secret-file"
+        // RFC 6749 §5.2 allows only printable ASCII in both, but Entra ID adds lines.
+        let reason: String = [code, refusal?["error_description"]?.string].compactMap(\.self).map { text in
+            String(decoding: text.utf8.prefix(Self.reasonBytesMax).prefix { (0x20..<0x7F).contains($0) }, as: UTF8.self)
+        }.joined(separator: ": ")
+        throw LoginError.denied("\(request.url) has refused the request (\(reason)); \(remedy)")
     }
 
     /// Runs `body` with the discovery document; all errors other than refusals mean that the provider is unavailable.

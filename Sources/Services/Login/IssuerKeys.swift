@@ -43,8 +43,10 @@ package actor IssuerKeys {
     {
         func usable(within age: Duration) -> [String] {
             guard let entry = entries[issuer], let fetched = entry.fetched, now - fetched < age else { return [] }
-            return entry.keys.filter { $0["kid"]?.string ?? "" == token.keyID && $0["kty"]?.string == token.keyType }
-                .map(\.text)
+            let fitting: [JSONValue] = entry.keys.filter { $0["kty"]?.string == token.keyType }
+            // OpenID Connect Core §10.1: a token need not name the key if there is only one.
+            let isOnly: Bool = token.keyID.isEmpty && fitting.count == 1
+            return fitting.filter { isOnly || $0["kid"]?.string ?? "" == token.keyID }.map(\.text)
         }
         if usable(within: Self.refreshInterval).isEmpty {
             if entries[issuer]?.attempted.map({ now - $0 >= Self.retryInterval }) ?? true {
