@@ -17,7 +17,9 @@ package struct HTTPServerLimits: Sendable {
     /// Browsers send the cookies of all programs on `localhost`.
     package var headBytesMax = 32 << 10
     /// The idle timeout: a connection is closed if its client neither sends nor accepts bytes for this long.
-    package var idleTimeoutSeconds = 30
+    ///
+    /// Longer than the 60 s of AWS's application load balancer, which answers 502 if it meets a closing connection.
+    package var idleTimeoutSeconds = 75
     /// The time after which a handler is cancelled and the client gets status 503.
     package var responseTimeoutSeconds = 30
     /// The maximum number of bytes that a stream buffers before its writer waits.

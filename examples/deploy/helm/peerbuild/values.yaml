@@ -133,8 +133,9 @@ service:
   nodePort: ""
   annotations: {}
   loadBalancerSourceRanges: []
-  # Keeps a client that opens several connections for one build on one pod.
-  sessionAffinity: ClientIP
+  # ClientIP keeps a client that opens several connections for one build on one pod. Empty means ClientIP, except for a
+  # LoadBalancer, to which AWS's cloud provider would then give no address.
+  sessionAffinity: ""
 
 clusterKey:
   # A Secret with the output of `peerbuild keygen` under `key`. Empty generates one.

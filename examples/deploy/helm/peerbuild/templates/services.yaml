@@ -9,7 +9,7 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.service.type }}
-  sessionAffinity: {{ .Values.service.sessionAffinity }}
+  sessionAffinity: {{ .Values.service.sessionAffinity | default (eq .Values.service.type "LoadBalancer" | ternary "None" "ClientIP") }}
   {{- with .Values.service.loadBalancerSourceRanges }}
   loadBalancerSourceRanges: {{ toJson . }}
   {{- end }}
@@ -37,7 +37,7 @@ metadata:
   name: {{ .Release.Name }}-untrusted
   labels: {{- include "peerbuild.selector" . | nindent 4 }}
 spec:
-  sessionAffinity: {{ .Values.service.sessionAffinity }}
+  sessionAffinity: {{ .Values.service.sessionAffinity | default "ClientIP" }}
   selector:
     {{- include "peerbuild.selector" . | nindent 4 }}
     peerbuild/builds: untrusted
