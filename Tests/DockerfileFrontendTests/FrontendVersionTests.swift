@@ -89,6 +89,30 @@ struct FrontendVersionTests {
         #expect(try await errors(image, "FROM a", attributes).map { $0?.code } == running(image))
     }
 
+    @Test func `an unknown argument of BuildKit has the image of a floating tag run`() async throws {
+        let (image, later) = ("docker/dockerfile:1", ["build-arg:BUILDKIT_LATER": "1"])
+        #expect(try await errors(image, "FROM a", later).map { $0?.code } == running(image))
+        #expect(try await errors("docker/dockerfile:1.26", "FROM a", later).allSatisfy { $0 == nil })
+        #expect(try await errors(image, "FROM a", ["build-arg:BUILDKIT_INLINE_CACHE": "1"]).allSatisfy { $0 == nil })
+    }
+
+    /// As in Dockerfile 1.29 (`dockerfile2llb/convert.go`). The trigger fails if it runs.
+    @Test(
+        arguments: [
+            (nil, nil, .unsetVariable), ("1", nil, nil), (nil, "true", nil), ("0", "true", .unsetVariable),
+            ("", nil, .unsetVariable), ("yes", nil, .invalidAttribute),
+        ] as [(String?, String?, DockerfileError.Code?)])
+    func `an argument turns off the triggers of bases`(
+        given: String?, global: String?, code: DockerfileError.Code?
+    )
+        async throws
+    {
+        let name = "BUILDKIT_DISABLE_ONBUILD"
+        let text = (global.map { "ARG \(name)=\($0)\n" } ?? "") + "FROM a AS b\nONBUILD ENV A=${B:?}\nFROM b"
+        let attributes = given.map { ["build-arg:" + name: $0] } ?? [:]
+        #expect(try await errors("docker/dockerfile:1.26", text, attributes).allSatisfy { $0?.code == code })
+    }
+
     @Test func `an error that no release can cure needs no image`() async throws {
         let image = "docker/dockerfile:1"
         #expect(try await errors(image, "FROM a", ["target": "b"]).allSatisfy { $0?.code == .stageNotFound })

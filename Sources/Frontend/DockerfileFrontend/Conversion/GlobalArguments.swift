@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import OCI
 
 /// The global build arguments: the automatic platform arguments, then the ARG instructions before the first FROM.
@@ -89,6 +90,15 @@ struct GlobalArguments {
     ) throws(DockerfileError) -> WordExpander.Outcome {
         let values = values ?? variables
         return try WordExpander.expand(text, options: .init(escape: escape)) { values[$0] }
+    }
+
+    /// Reads a Boolean argument of the request, which needs no ARG, or else the global one.
+    func isTrue(_ name: String) throws(DockerfileError) -> Bool {
+        guard let text = provided[name] ?? variables[name], !text.isEmpty else { return false }
+        guard let value = GoBool.parse(text) else {
+            throw DockerfileError(.invalidAttribute, "invalid \(name) value \(GoText.quoted(text)); use true or false")
+        }
+        return value
     }
 
     /// Returns whether a stage's ARG without a value inherits a global argument.

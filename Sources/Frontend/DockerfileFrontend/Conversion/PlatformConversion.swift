@@ -45,6 +45,7 @@ struct PlatformConversion {
             file: file, loader: loader, context: loaded.context, globals: globals, target: target
         ).seconds()
         globals.date(to: epoch)
+        stages.ignoresTriggers = try globals.isTrue("BUILDKIT_DISABLE_ONBUILD")
         try stages.add(file.stages, FromResolver(globals: globals, options: options), &draft.linter)
         try stages.findTarget(options.target)
         try await loadBases()

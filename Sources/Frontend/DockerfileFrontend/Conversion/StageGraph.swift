@@ -11,6 +11,8 @@ struct StageGraph {
     private var numbers: [String: Int] = [:]
     /// The paths that steps read from each plan.
     private var usedPaths: [Int: Set<String>] = [:]
+    /// Whether the ONBUILD triggers of bases are dropped.
+    var ignoresTriggers: Bool = false
     private let escape: Unicode.Scalar
     /// Whether stages that the target does not need are included.
     private let coversAllStages: Bool
@@ -140,7 +142,7 @@ struct StageGraph {
         let plan = plans[index]
         guard plan.isLoaded, plan.stepCount == 0 else { return }
         plans[index].triggers = []
-        for (position, trigger) in plan.triggers.enumerated() {
+        for (position, trigger) in plan.triggers.enumerated() where !ignoresTriggers {
             try append(try triggered(trigger, plan), to: index, at: position)
         }
         let hasImage = plan.base == nil && plan.baseName != "scratch"

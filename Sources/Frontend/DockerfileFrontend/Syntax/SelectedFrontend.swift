@@ -6,6 +6,12 @@ internal import OCI
 /// docs/dev/decisions/011-frontend-versions.md.
 struct SelectedFrontend: Sendable {
     private static let version = DockerfileBuild.version
+    /// The build arguments of BuildKit that need no newer release, without their prefix.
+    private static let knownArguments: Set<String> = [
+        "ATTEST_PROVENANCE", "ATTEST_SBOM", "BUILD_NAME", "CACHE_MOUNT_NS", "CONTEXT_KEEP_GIT_DIR", "DISABLE_ONBUILD",
+        "DOCKERFILE_CHECK", "GIT_ADVICE", "INLINE_BUILDINFO_ATTRS", "INLINE_CACHE", "MULTI_PLATFORM",
+        "SANDBOX_HOSTNAME", "SBOM_SCAN_CONTEXT", "SBOM_SCAN_STAGE", "SYNTAX",
+    ]
 
     private let image: String
     private let line: String?
@@ -38,6 +44,11 @@ struct SelectedFrontend: Sendable {
         guard reference.digest == nil, isFloating || [Self.version, Self.version + ".0"].contains(release) else {
             throw runsImage(
                 ", because the built-in frontend serves only the tags 1 and \(Self.version), without a digest")
+        }
+        let prefix: String = "build-arg:BUILDKIT_"
+        let names: [String] = attributes.keys.filter { $0.hasPrefix(prefix) }.map { String($0.dropFirst(prefix.count)) }
+        if isFloating, let unknown = names.filter({ !Self.knownArguments.contains($0) }).min() {
+            throw runsImage(", because the built-in frontend does not know the argument BUILDKIT_" + unknown)
         }
         guard NamedContext.value(of: image, for: .host, in: attributes) == nil else {
             throw runsImage(", because a named context replaces it")
