@@ -65,7 +65,10 @@ extension EndToEnd {
             }
         }
 
-        @Test(arguments: [("[::]:7946", "0.0.0.0:7946", false), ("[::]:7946", "[::]:7946", true)])
+        @Test(arguments: [
+            ("[::]:7946", "0.0.0.0:7946", false), ("[::]:7946", "[::]:7946", true),
+            ("0.0.0.0:7946", "0.0.0.0:7946", true),
+        ])
         func `a node bound to a wildcard address advertises one that peers can reach`(
             _ first: String, _ second: String, overIPv6: Bool
         ) async throws {
@@ -86,6 +89,35 @@ extension EndToEnd {
                 let own = overIPv6 ? "[\(try network.address6(of: "b"))]" : try network.address(of: "b")
                 #expect(try await b.peerAddress() == own + ":7946")
                 for node in [a, b] { try await node.stop() }
+            }
+        }
+
+        @Test func `nodes with the default address form a cluster on a network with only IPv6`() async throws {
+            try await withWorkspace { workspace in
+                let names = ["a", "b", "c"]
+                let network = try await NamespaceNetwork.make(names, in: workspace)
+                let key = try await TestCluster.writeKey(in: workspace)
+                let seed = "[\(try network.address6(of: "a"))]"
+                var nodes: [TestNode] = []
+                for name in names {
+                    let space = network.namespace(of: name)
+                    try await workspace.check(["ip", "-n", space, "-4", "address", "flush", "dev", "eth0"])
+                    let node = try TestNode(
+                        name, in: workspace, bind: "0.0.0.0:7946", join: name == "a" ? [] : [seed + ":7946"],
+                        keyFile: key, namespace: space,
+                        more: ["--addr", "tcp://0.0.0.0:1234", "--http", "0.0.0.0:7980", "--insecure"])
+                    try await node.start()
+                    nodes.append(node)
+                }
+                for node in nodes {
+                    for name in names { try await node.waitForMember(name, "alive") }
+                }
+                #expect(try await nodes[0].peerAddress() == seed + ":7946")
+                try await workspace.check(
+                    network.command(on: "b", [try TestNode.binary(), "status", "--addr", "tcp://\(seed):1234"]))
+                try await workspace.check(
+                    network.command(on: "b", ["curl", "-fsg", "--noproxy", "*", "http://\(seed):7980/readyz"]))
+                for node in nodes { try await node.stop() }
             }
         }
 

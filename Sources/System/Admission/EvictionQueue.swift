@@ -1,4 +1,3 @@
-internal import Glibc
 internal import IPAddresses
 
 /// The connections that a full listener may close to accept a new one.
@@ -54,13 +53,6 @@ package struct EvictionQueue: Sendable {
 extension EvictionQueue.Entry {
     /// Describes an accepted socket; all clients of a Unix socket are one source.
     package init(number: UInt64, socket: Int32) {
-        var storage = sockaddr_storage()
-        var length = socklen_t(MemoryLayout<sockaddr_storage>.size)
-        let peer = withUnsafeMutablePointer(to: &storage) { pointer in
-            pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) { name in
-                getpeername(socket, name, &length) == 0 ? IPAddress.parse(socketAddress: name) : nil
-            }
-        }
-        self.init(number: number, source: peer?.address.text ?? "")
+        self.init(number: number, source: IPAddress.peer(of: socket)?.address.text ?? "")
     }
 }

@@ -2,6 +2,7 @@ package import Admission
 internal import CMicroHTTPD
 internal import Files
 internal import Glibc
+internal import IPAddresses
 internal import Synchronization
 internal import Tasks
 
@@ -247,9 +248,7 @@ package final class HTTPServer: Sendable {
     }
 
     private static func address(of connection: OpaquePointer) -> String {
-        var text = [CChar](repeating: 0, count: 96)
-        peerbuild_http_address(connection, &text, text.count)
-        return String(decoding: text.prefix { $0 != 0 }.map(UInt8.init(bitPattern:)), as: UTF8.self)
+        IPAddress.peerName(of: peerbuild_http_socket(connection)) ?? ""
     }
 
     private func handle(

@@ -52,6 +52,22 @@ package struct IPAddress: Sendable, Hashable, CustomStringConvertible {
         }
     }
 
+    /// Returns the other end of a socket as `FAMILY:HOST:PORT`, the form of gRPC; nil unless it has an IP address.
+    package static func peerName(of socket: Int32) -> String? {
+        peer(of: socket).map { "\($0.address.isIPv4 ? "ipv4" : "ipv6"):\($0.address.text):\($0.port)" }
+    }
+
+    /// Returns the other end of a socket; nil unless it has an IP address.
+    package static func peer(of socket: Int32) -> (address: IPAddress, port: UInt16)? {
+        var storage: sockaddr_storage = sockaddr_storage()
+        var length: socklen_t = socklen_t(MemoryLayout<sockaddr_storage>.size)
+        return withUnsafeMutablePointer(to: &storage) { pointer in
+            pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) { name in
+                getpeername(socket, name, &length) == 0 ? parse(socketAddress: name) : nil
+            }
+        }
+    }
+
     /// Returns the addresses of this machine's interfaces, or nil if they cannot be listed.
     package static func ofInterfaces() -> [(interface: String, address: IPAddress)]? {
         var first: UnsafeMutablePointer<ifaddrs>?

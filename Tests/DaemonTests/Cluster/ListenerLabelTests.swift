@@ -23,11 +23,11 @@ struct ListenerLabelTests {
 
     @Test(
         arguments: [
-            ("0.0.0.0:7946", [], "10.0.0.5:7946", "@m,192.168.1.5,172.17.0.1"),
+            ("0.0.0.0:7946", [], "10.0.0.5:7946", "@m,192.168.1.5,172.17.0.1,fd00::5"),
             ("[::]:7946", [], "10.0.0.5:7946", "@m,192.168.1.5,172.17.0.1,fd00::5"),
             ("10.0.0.5:7946", [], "10.0.0.5:7946", nil),
             ("10.0.0.5:7946", ["127.0.0.1:1234", "localhost:1235"], "10.0.0.5:7946", nil),
-            ("10.0.0.5:7946", ["0.0.0.0:1234"], "10.0.0.5:7946", "1234,@m,192.168.1.5,172.17.0.1"),
+            ("10.0.0.5:7946", ["0.0.0.0:1234"], "10.0.0.5:7946", "1234,@m,192.168.1.5,172.17.0.1,fd00::5"),
             ("10.0.0.5:7946", ["n.test:1234"], "10.0.0.5:7946", "1234,@m,192.168.1.5,172.17.0.1,fd00::5"),
             ("127.0.0.1:7946", ["10.0.0.5:1234", "[fd00::5]:99"], "127.0.0.1:7946", "99,1234,@m,10.0.0.5,fd00::5"),
             // Behind NAT, it listens on a different address and port.
@@ -57,7 +57,7 @@ struct ListenerLabelTests {
         _ = try Self.label("0.0.0.0:7946", ["0.0.0.0:1234"], advertised: "203.0.113.9:30946").write(to: &metadata)
         let there = ListenerLabel.listener(of: metadata, mark: "other")
         #expect(there.hosts == ["203.0.113.9"] && there.ports == [1234, 7946, 30946] && !there.isHere)
-        #expect(there.elsewhere == ["10.0.0.5", "192.168.1.5", "172.17.0.1"])
+        #expect(there.elsewhere == ["10.0.0.5", "192.168.1.5", "172.17.0.1", "fd00::5"])
         let here = ListenerLabel.listener(of: metadata, mark: "m")
         #expect(here.isHere && here.elsewhere.isEmpty && here.hosts == there.hosts.union(there.elsewhere))
     }

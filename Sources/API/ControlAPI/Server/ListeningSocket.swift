@@ -65,6 +65,16 @@ package struct ListeningSocket: Sendable {
     private static func openTCP(
         host: String, port: UInt16, _ address: APIAddress
     ) throws(APIServerError) -> ListeningSocket {
+        // As in Go, 0.0.0.0 includes IPv6 if the kernel has it.
+        if host == "0.0.0.0" {
+            do throws(APIServerError) {
+                let both: ListeningSocket = try openTCP(host: "::", port: port, address)
+                guard case .tcp(_, let actual) = both.address else { preconditionFailure("\(both.address) is no TCP") }
+                return ListeningSocket(address: .tcp(host: host, port: actual), descriptor: both.descriptor)
+            } catch {
+                if case .inUse = error { throw error }
+            }
+        }
         let names: [StreamAddress]
         do throws(NameResolutionError) { names = try StreamAddress.resolve(host, port: port) } catch {
             throw .cannotListen(address, call: "resolve \(host)", reason: error.reason)
@@ -91,6 +101,8 @@ package struct ListeningSocket: Sendable {
             // Has no effect on a Unix socket.
             var one: CInt = 1
             setsockopt(descriptor, SOL_SOCKET, SO_REUSEADDR, &one, socklen_t(MemoryLayout<CInt>.size))
+            var zero: CInt = 0
+            setsockopt(descriptor, CInt(IPPROTO_IPV6), IPV6_V6ONLY, &zero, socklen_t(MemoryLayout<CInt>.size))
             guard name.withPointer({ bind(descriptor, $0, $1) }) == 0 else { throw failure("bind", address) }
             if case .unix(let path) = address, chmod(path, unixMode) != 0 { throw failure("chmod", address) }
             guard Glibc.listen(descriptor, backlog) == 0 else { throw failure("listen", address) }

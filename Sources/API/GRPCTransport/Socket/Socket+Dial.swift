@@ -1,4 +1,5 @@
 internal import Glibc
+internal import IPAddresses
 internal import Tasks
 
 extension Socket {
@@ -94,11 +95,7 @@ extension Socket {
     }
 
     /// The remote address in gRPC's format.
-    var peerName: String {
-        let address = StreamAddress(reading: { getpeername(descriptor, $0, $1) })
-        guard let address, let (host, port) = address.endpoint else { return "unix" }
-        return "\(address.family == AF_INET6 ? "ipv6" : "ipv4"):\(host):\(port)"
-    }
+    var peerName: String { IPAddress.peerName(of: descriptor) ?? "unix" }
 
     /// The user and the process at the other end of a Unix socket; nil for TCP.
     var peerProcess: String? {

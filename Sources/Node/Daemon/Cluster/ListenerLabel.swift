@@ -20,11 +20,10 @@ struct ListenerLabel: Equatable {
         let open = ([peers] + clients).filter { !$0.isLoopback && $0.port != 0 }
         ports = Set(open.map(\.port)).subtracting(advertised.map(\.port)).sorted().map(String.init)
         // A host name may resolve to any of the machine's addresses.
-        let isOnAll = open.contains { $0.host == "::" || Self.isName($0.host) }
-        let isOnIPv4 = isOnAll || open.contains { $0.host == "0.0.0.0" }
-        let single = Set(open.map(\.host)).filter { !["::", "0.0.0.0"].contains($0) && !Self.isName($0) }
+        let listened: Set<String> = Set(open.map(\.host))
+        let single = listened.filter { !["::", "0.0.0.0"].contains($0) && !Self.isName($0) }
         var hosts: [String] = []
-        for host in single.sorted() + addresses.filter({ $0.contains(":") ? isOnAll : isOnIPv4 })
+        for host in single.sorted() + (single == listened ? [] : addresses)
         where !hosts.contains(host) && !advertised.contains(where: { $0.host == host }) {
             hosts.append(host)
         }

@@ -115,8 +115,13 @@ struct PeerNetwork: Sendable {
     }
 
     private static func linkConfiguration(_ settings: NodeConfiguration, _ root: NodeRoot) -> PeerLinkConfiguration {
+        var bind: PeerAddress = settings.cluster.bind
+        // As in Go, 0.0.0.0 includes IPv6 if the kernel has it, and lets one socket serve both.
+        if bind.host == "0.0.0.0", FileDescriptor.text(at: "/proc/sys/net/ipv6/bindv6only")?.first == "0" {
+            bind.host = "::"
+        }
         var configuration = PeerLinkConfiguration(
-            bind: settings.cluster.bind, identity: root.identity, bootID: root.bootID, keys: root.ring,
+            bind: bind, identity: root.identity, bootID: root.bootID, keys: root.ring,
             clusterName: settings.cluster.name)
         configuration.bulkRateMax = settings.cluster.transferRateLimit
         configuration.packetLimit = settings.cluster.packetLimit
@@ -132,7 +137,11 @@ struct PeerNetwork: Sendable {
             PeerAddress(host: $0.host, port: $0.port == 0 ? bound.port : $0.port)
         }
         guard given.isEmpty else { return given }
-        return PeerAddress.reachable(at: bound, seeds: settings.cluster.join.compactMap { PeerAddress($0) })
+        let seeds: [PeerAddress] = settings.cluster.join.compactMap { PeerAddress($0) }
+        let found: [PeerAddress] = PeerAddress.reachable(at: bound, seeds: seeds)
+        // Many firewalls and CNI plugins admit peers only by IPv4, so 0.0.0.0 advertises IPv6 only if it is the best.
+        let prefersIPv4: Bool = settings.cluster.bind.host == "0.0.0.0" && found.first?.host.contains(":") == false
+        return prefersIPv4 ? Array(found.prefix(1)) : found
     }
 
     private static func metadata(_ settings: NodeConfiguration, _ advertised: [PeerAddress]) -> MemberMetadata {

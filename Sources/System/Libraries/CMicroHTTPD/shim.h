@@ -7,7 +7,6 @@
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <sys/ioctl.h>
-#include <netdb.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -130,15 +129,4 @@ static inline const gnutls_datum_t *peerbuild_http_certificate(struct MHD_Connec
     unsigned count = 0;
     const gnutls_datum_t *chain = gnutls_certificate_get_peers((gnutls_session_t)info->tls_session, &count);
     return count > 0 ? chain : NULL;
-}
-
-/// Writes the client's address as FAMILY:HOST:PORT, or nothing if it is unknown.
-static inline void peerbuild_http_address(struct MHD_Connection *connection, char *text, size_t size) {
-    struct sockaddr_storage address;
-    socklen_t length = sizeof address;
-    char host[64], port[8];
-    if (getpeername(peerbuild_http_socket(connection), (struct sockaddr *)&address, &length) != 0) return;
-    int flags = NI_NUMERICHOST | NI_NUMERICSERV;
-    if (getnameinfo((struct sockaddr *)&address, length, host, sizeof host, port, sizeof port, flags) != 0) return;
-    snprintf(text, size, "%s:%s:%s", address.ss_family == AF_INET6 ? "ipv6" : "ipv4", host, port);
 }
