@@ -96,7 +96,7 @@ struct FrontendVersionTests {
         #expect(try await errors(image, "FROM a", ["build-arg:BUILDKIT_INLINE_CACHE": "1"]).allSatisfy { $0 == nil })
     }
 
-    /// As in Dockerfile 1.29 (`dockerfile2llb/convert.go`). The trigger fails if it runs.
+    /// As in Dockerfile 1.29 (`dockerfile2llb/convert.go`); the trigger fails if it runs.
     @Test(
         arguments: [
             (nil, nil, .unsetVariable), ("1", nil, nil), (nil, "true", nil), ("0", "true", .unsetVariable),

@@ -84,7 +84,7 @@ import Testing
         #expect(SystemAuthorities(replaced, root: root).pem.isEmpty)
     }
 
-    /// HTTP/2's window limits uploads over a distance (moby/buildkit#1420). It has no reason phrases.
+    /// HTTP/2's window limits uploads over a distance (moby/buildkit#1420); it has no reason phrases.
     @Test func `a large upload does not use HTTP 2, even if such a connection is open`() async throws {
         let files = try DockerRegistry.certificates()
         defer { try? FileManager.default.removeItem(atPath: files) }

@@ -23,8 +23,9 @@ import Testing
         return (value, server.requests)
     }
 
-    /// nginx answers 413 above `client_max_body_size`, by default 1 MiB. The rest is distribution-spec's "Pushing a blob
-    /// in chunks".
+    /// nginx answers 413 above `client_max_body_size`, by default 1 MiB.
+    ///
+    /// The rest is distribution-spec's "Pushing a blob in chunks".
     @Test(arguments: [(1 << 20, false), (1 << 20, true), (1 << 19, false)])
     func `a blob that is refused as too large is sent in chunks`(limit: Int, failsOnce: Bool) async throws {
         let bytes = (0..<(5 << 19)).map { UInt8(truncatingIfNeeded: $0 / 251) }

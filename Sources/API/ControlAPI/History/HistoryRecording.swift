@@ -273,8 +273,7 @@ final class HistoryRecording: Sendable {
 /// A build's error as its record stores it: all details, and the source locations as a stack trace, which clients print
 /// for debugging.
 enum RecordedError {
-    /// Misspelled as in BuildKit.
-    static let mediaType = "application/vnd.googeapis.google.rpc.status+proto"
+    static let mediaType = "application/vnd.googleapis.google.rpc.status+proto"
     private static let stackType = "github.com/moby/buildkit/stack.Stack+json"
 
     // swift-format-ignore: AlwaysUseLowerCamelCase

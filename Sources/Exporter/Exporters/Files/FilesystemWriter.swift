@@ -78,9 +78,9 @@ package struct FilesystemWriter: Sendable {
         }
     }
 
-    /// Returns a platform's key, which the frontend chooses, as one component of a path.
+    /// Returns a platform's key, which the frontend chooses, as one component of a path, also on Windows.
     static func fileName(ofPlatform id: String) -> String {
-        String(decoding: id.utf8.map { $0 == UInt8(ascii: "/") || $0 == 0 ? UInt8(ascii: "_") : $0 }, as: UTF8.self)
+        String(decoding: id.utf8.map { "/\\:\0".utf8.contains($0) ? UInt8(ascii: "_") : $0 }, as: UTF8.self)
     }
 
     /// One platform's mounted snapshot and its directory in the export; an empty name is the export's root.
