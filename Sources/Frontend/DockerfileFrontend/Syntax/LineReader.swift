@@ -102,7 +102,9 @@ struct LineReader {
                 heredoc.content += hasWindowsLineEnds && content.hasSuffix("\r\n") ? content.dropLast() + "\n" : content
             }
             guard isTerminated else {
-                throw DockerfileError(.syntax, "unterminated heredoc", lines: [LineRange(range.start, next)])
+                throw DockerfileError(
+                    .syntax, "unterminated heredoc; end it with a line that has only \(heredoc.name), and no spaces",
+                    lines: [LineRange(range.start, next)])
             }
             raw.heredocs.append(heredoc)
         }
