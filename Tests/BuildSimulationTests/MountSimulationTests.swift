@@ -54,6 +54,15 @@ import Testing
         #expect(try outcome(script, .private, seed: 49_730_485).violations == [])
     }
 
+    @Test func `a waiter that gets the claim of a running step does not find its half-written files`() throws {
+        var run = BuildRun(seed: 134_504_891, nodes: 4)
+        run.cacheMounts = BuildRun.CacheMounts(.private, hasBucket: true)
+        let script =
+            "build:0 build:1 build:2 build:3/shop build:4/blog no-cache:4@50 rebuild:4/blog rebuild:3/shop/pr slow:3@47 "
+            + "reset:3@65 kill:1@58 join:2@69 reset:0@17"
+        #expect(try run.run(#require(BuildScript(script))).violations == [])
+    }
+
     /// The first build keeps its branch from before the reset, and the last one shares a step with it.
     @Test func `a writer runs again on a branch that the build which missed its writes can use`() throws {
         let script =

@@ -16,6 +16,8 @@ final class ClaimWaiter: Sendable {
     private let executor: Executor
     private let execution: StepRun
     private let observer: StepRequest.Observer
+    /// Tells the followed run whether this waiter leaves it because its client has cancelled.
+    private let link: RequesterConnection
     /// The node that currently holds the claim.
     private let currentHolder = Mutex<PeerID?>(nil)
     private let isStreaming = Mutex(false)
@@ -32,6 +34,7 @@ final class ClaimWaiter: Sendable {
         self.executor = executor
         self.execution = execution
         self.observer = observer
+        link = RequesterConnection(within: execution.link)
     }
 
     func acquire(rejecting: PeerID?) async throws -> ClaimResponse {
@@ -56,6 +59,8 @@ final class ClaimWaiter: Sendable {
             while let event = try await group.next() {
                 if case .response(let value) = event {
                     response = value
+                    // The holder has lost its claim but may still run the step, whose cache mounts are half written.
+                    if case .granted = value { link.markLost() }
                     if case .outcome = value, isStreaming.withLock(\.self) {
                         group.addTask {
                             try await self.dialer.clock.sleep(for: Self.finalOutputTimeout)
@@ -90,9 +95,9 @@ final class ClaimWaiter: Sendable {
                 guard let run = executor.runs.run(of: execution.scopedKey) else { return false }
                 isStreaming.withLock { $0 = true }
                 if run.build == execution.build.id { ifOwn() }
-                return try await run.follow(.init(execution, observer)) != nil
+                return try await run.follow(.init(observer: observer, session: execution.session, link: link)) != nil
             }
-            return try await executor.remote.join(execution, at: holder, observer) { isOwn in
+            return try await executor.remote.join(execution, at: holder, over: link, observer) { isOwn in
                 if isOwn { ifOwn() }
                 self.isStreaming.withLock { $0 = true }
             }

@@ -48,11 +48,11 @@ package final class RemoteExecution: NodeComponent {
     /// Returns false if the peer is not running the key. `joined` is called for each event of the run, and
     /// with true once if the step's own build has started it.
     func join(
-        _ execution: StepRun, at peer: PeerID, _ observer: StepRequest.Observer,
+        _ execution: StepRun, at peer: PeerID, over link: RequesterConnection, _ observer: StepRequest.Observer,
         joined: @escaping @Sendable (_ isOwn: Bool) -> Void
     ) async throws -> Bool {
         let request = joinRequest(execution.request, key: execution.key)
-        return try await run(request, on: peer, execution.link, observer, joined: joined) != nil
+        return try await run(request, on: peer, link, observer, joined: joined) != nil
     }
 
     /// Returns nil if the peer has no run to join.
@@ -182,10 +182,12 @@ package final class RemoteExecution: NodeComponent {
 /// A build that fails over to another coordinator counts as disconnected too.
 package final class RequesterConnection: Sendable {
     private let lost = Atomic(false)
+    private let outer: RequesterConnection?
 
-    package var isLost: Bool { lost.load(ordering: .acquiring) }
+    package var isLost: Bool { lost.load(ordering: .acquiring) || outer?.isLost == true }
 
-    package init() {}
+    /// Creates a connection that is also lost when `outer` is.
+    package init(within outer: RequesterConnection? = nil) { self.outer = outer }
 
     /// Records that the requester is leaving, and that its build may fail over to another node.
     package func markLost() { lost.store(true, ordering: .releasing) }
