@@ -12,7 +12,8 @@ struct FrontendVersionTests {
     private static let newSyntax = [
         "FROM a\nTELEPORT x", "FROM a\nCOPY --later x /", "FROM --later=x a", "FROM a\nRUN --mount=type=later x",
         "FROM a\nRUN --mount=type=cache,target=/c,later=1 x", "FROM a\nRUN --network=later x", "FROM a\nENV A=${B@Q}",
-        "# check=later=1\nFROM a", "FROM a\nADD https://h.test/r.git?later=1 /", "FROM a\nRUN --device=v/c=d x",
+        "# check=later=1\nFROM a", "FROM a\nADD https://h.test/r.git?later=1 /", "FROM a\nENV --unset A",
+        "FROM --reset=env a",
         "FROM a AS b\nONBUILD COPY --later x /\nFROM b",
     ]
 
@@ -51,9 +52,9 @@ struct FrontendVersionTests {
     @Test(arguments: [
         "docker/dockerfile", "docker/dockerfile:1", "docker/dockerfile:labs", "docker/dockerfile:1-labs",
         "docker.io/docker/dockerfile:1.26", "index.docker.io/docker/dockerfile:1.26.0-labs",
-        "docker/dockerfile-upstream:1.26.0",
+        "docker/dockerfile-upstream:1.26.0", "docker/dockerfile:1.29", "docker/dockerfile:1.29.0-labs",
     ])
-    func `the built-in frontend serves its own release and the floating tags`(image: String) async throws {
+    func `the built-in frontend serves its own releases and the floating tags`(image: String) async throws {
         #expect(try await errors(image).allSatisfy { $0 == nil })
     }
 

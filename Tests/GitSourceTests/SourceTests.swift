@@ -307,6 +307,13 @@ import Testing
         }
     }
 
+    @Test(arguments: [false, true]) func `git logs its commands on request`(logs: Bool) async throws {
+        let output = Mutex<[UInt8]>([])
+        let program = GitCLI(onOutput: { piece in output.withLock { $0 += piece } }, logsCommands: logs)
+        try await program.run(["version"], in: "/", .local("test", try GitRemote("https://h/a")))
+        #expect(String(decoding: output.withLock { $0 }, as: UTF8.self) == (logs ? "+ git version\n" : ""))
+    }
+
     @Test func `git runs with its memory limit`() async throws {
         var program = GitCLI()
         program.memory = { SupervisedProgram.MemoryLimit(bytes: 32 << 20) }

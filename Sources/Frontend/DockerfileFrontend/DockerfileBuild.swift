@@ -4,7 +4,7 @@ internal import OCI
 /// The built-in frontend `dockerfile.v0`, which converts a build's attributes to LLB and image configs.
 package struct DockerfileBuild {
     /// The supported release of `docker/dockerfile`, as reported to clients and in provenance.
-    package static let version = "1.26"
+    package static let version: String = FrontendRelease.current.name
     /// The repositories of Docker's own frontend images, which have the same releases under the same tags.
     package static let repositories = ["docker.io/docker/dockerfile", "docker.io/docker/dockerfile-upstream"]
 
@@ -58,7 +58,7 @@ package struct DockerfileBuild {
             try await rejectPolicy(beside: loaded.dockerfile)
             // Check this first: another frontend may support subrequests and capabilities that this one lacks.
             try await followSyntax()
-            loader.options.allowsDevices = selected?.isLabs ?? true
+            loader.options.release = selected?.release ?? .current
             try DockerfileOptions.checkCapabilities(options.attributes, includingForwarded: true)
             let request = try Subrequest.of(options)
             return request == .describe ? try Subrequest.description() : try await answer(request)
@@ -137,7 +137,9 @@ package struct DockerfileBuild {
         let given = options.buildArguments["BUILDKIT_DOCKERFILE_CHECK"]
         let written = try LineReader.directives(loaded.dockerfile.text())
         do throws(DockerfileError) {
-            return Linter(try LintConfiguration(given ?? written.check ?? ""), coversAllStages: coversAllStages)
+            var linter = Linter(try LintConfiguration(given ?? written.check ?? ""), coversAllStages: coversAllStages)
+            linter.release = options.release
+            return linter
         } catch {
             let line = given == nil ? written.lines["check"] : nil
             throw error.located(at: line.map { [LineRange($0, $0)] } ?? [])

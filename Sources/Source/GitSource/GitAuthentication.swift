@@ -33,6 +33,7 @@ struct GitAuthentication: Sendable {
         var program = GitCLI()
         program.egress = limits.egress
         program.memory = memory
+        program.logsCommands = request.logsCommands
         program.settings = [(GitCLI.addressSetting, bundlePath ?? request.remote.url)]
         // Submodules may use SSH even if the repository does not, and must never use this node's keys.
         program.environment += ["GIT_SSH_COMMAND=" + (try sshCommand(in: directory)), "GIT_SSH_VARIANT=ssh"]

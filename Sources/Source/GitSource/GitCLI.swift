@@ -49,6 +49,8 @@ struct GitCLI: Sendable {
     var memory: @Sendable () -> SupervisedProgram.MemoryLimit? = { nil }
     /// Receives git's standard error while it runs.
     var onOutput: @Sendable (ArraySlice<UInt8>) -> Void = { _ in }
+    /// Whether `onOutput` also receives each command, whose arguments have no credentials.
+    var logsCommands: Bool = false
 
     /// Returns a git with the same credentials for another repository.
     func reading(_ remote: GitRemote) -> GitCLI {
@@ -104,6 +106,7 @@ struct GitCLI: Sendable {
     @discardableResult
     func run(_ arguments: [String], in directory: String, _ work: Work) async throws -> [UInt8] {
         guard access(Self.path, X_OK) == 0 else { throw GitError.programMissing(Self.path, package: "git") }
+        if logsCommands { onOutput(ArraySlice((["+ git"] + arguments).joined(separator: " ").utf8) + [10]) }
         return try await runTool([Self.path] + arguments, in: directory, work)
     }
 
@@ -190,7 +193,7 @@ struct GitCLI: Sendable {
             ProxySettings(environment: environment).excludes(address)
         {
             let others = variables["no_proxy"] ?? variables["NO_PROXY"]
-            let host = address.host.filter { $0 != "[" && $0 != "]" }
+            let host = address.hostName
             variables["no_proxy"] = others == "*" ? "*" : host + (others.map { "," + $0 } ?? "")
         }
         return variables

@@ -30,6 +30,8 @@ package struct GitRequest: Sendable, Hashable {
     package var bundle: GitBundle?
     /// Whether the result is a bundle of the ref with its history instead of a checkout.
     package var makesBundle: Bool
+    /// Whether each git command is written to the step's log.
+    var logsCommands: Bool
 
     /// Parses `git://HOST/PATH[#REF[:DIRECTORY]]` and its `git.*` attributes.
     ///
@@ -61,6 +63,7 @@ package struct GitRequest: Sendable, Hashable {
         signature = try GitSignature(attributes: attributes)
         bundle = try GitBundle(attributes: attributes)
         makesBundle = attributes["git.checkoutbundle"] == "true"
+        logsCommands = attributes["git.debugcommands"] == "true"
         try check()
     }
 

@@ -81,6 +81,7 @@ struct ContextLoader {
             return .definition(try Self.checked(definition))
         }
         if var reference = try GitReference(text) {
+            reference.logsCommands = options.logsGitCommands
             guard name == "context" else { return .git(reference) }
             let keeps = options.buildArguments["BUILDKIT_CONTEXT_KEEP_GIT_DIR"]
             if keeps.flatMap(GoBool.parse) == true { reference.keepsGitDirectory = true }

@@ -17,8 +17,9 @@ struct DockerfileOptions: Sendable {
     var resources: Pb_LinuxResources?
     var network: Pb_NetMode
     var resolveMode: String
-    /// False if the build has selected a frontend without `RUN --device`.
-    var allowsDevices = true
+    /// Whether Git sources log their commands.
+    let logsGitCommands: Bool
+    var release: FrontendRelease = .current
 
     var filename: String { attributes["filename"]?.nonEmpty ?? "Dockerfile" }
     var target: String { attributes["target"] ?? "" }
@@ -35,7 +36,7 @@ struct DockerfileOptions: Sendable {
 
     private static let knownCapabilities: Set<String> = [
         "moby.buildkit.frontend.inputs", "moby.buildkit.frontend.subrequests", "moby.buildkit.frontend.contexts",
-        "moby.buildkit.frontend.gitquerystring",
+        "moby.buildkit.frontend.gitquerystring", "moby.buildkit.frontend.contexts.zstd",
     ]
 
     init(_ attributes: [String: String]) throws(DockerfileError) {
@@ -52,6 +53,11 @@ struct DockerfileOptions: Sendable {
             throw Self.failure("conflicting config: returning multiple target platforms is not allowed")
         }
         isMultiPlatform = requestsMultiPlatform || platforms.count > 1
+        let debug: String = buildArguments["BUILDKIT_GIT_DEBUG_COMMANDS"]?.nonEmpty ?? "false"
+        guard let logs = GoBool.parse(debug) else {
+            throw Self.failure("invalid BUILDKIT_GIT_DEBUG_COMMANDS \(GoText.quoted(debug)): use true or false")
+        }
+        logsGitCommands = logs
         extraHosts = try Self.hosts(attributes["add-hosts"] ?? "")
         shmBytes = try Self.number(attributes, "shm-size") ?? 0
         ulimits = try Self.ulimits(attributes["ulimit"] ?? "")

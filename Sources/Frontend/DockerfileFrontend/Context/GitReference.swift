@@ -15,6 +15,7 @@ struct GitReference: Hashable, Sendable {
     var fileTimes = ""
     /// Whether `checksum` is fetched directly, without resolving the ref.
     var fetchesByCommit = false
+    var logsCommands: Bool = false
 
     /// Parses `git://…`, `ssh://…`, `user@host:path`, `github.com/…` and `http(s)://….git`; returns nil for other text.
     ///
@@ -115,6 +116,7 @@ struct GitReference: Hashable, Sendable {
         if !checksum.isEmpty { result["git.checksum"] = checksum }
         if !fileTimes.isEmpty { result["git.mtime"] = fileTimes }
         if fetchesByCommit { result["git.fetchbycommit"] = "true" }
+        if logsCommands { result["git.debugcommands"] = "true" }
         if usesSSH {
             result["git.mountsshsock"] = "default"
         } else if remote.hasPrefix("http") {

@@ -10,7 +10,7 @@ struct EnvironmentList: Sendable {
         entries.append((key, value))
     }
 
-    mutating func remove(_ key: String) { entries.removeAll { $0.key == key } }
+    mutating func remove(_ keys: Set<String>) { entries.removeAll { keys.contains($0.key) } }
 
     /// The variables as `key=value`.
     var texts: [String] { entries.map { $0.key + "=" + $0.value } }

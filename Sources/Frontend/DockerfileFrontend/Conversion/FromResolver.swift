@@ -19,6 +19,7 @@ struct FromResolver {
             isStage: true, original: stage.original, lines: stage.lines, comments: stage.comments,
             variables: StageVariables(escape: globals.escape))
         plan.ignoresCache = options.ignoresCache(stage: [stage.name, plan.displayName])
+        plan.resets = stage.resets
         plan.outline.used = Set(base.used)
         if !stage.platform.isEmpty { plan.platform = try platform(of: stage, &plan.outline.used, &linter) }
         return plan

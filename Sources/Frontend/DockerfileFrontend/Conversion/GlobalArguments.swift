@@ -114,6 +114,6 @@ struct GlobalArguments {
         let seconds = epoch.map { String($0) }
         if provided[name] != nil { provided[name] = seconds }
         guard variables[name] != nil else { return }
-        if let seconds { variables.set(name, seconds) } else { variables.remove(name) }
+        if let seconds { variables.set(name, seconds) } else { variables.remove([name]) }
     }
 }

@@ -88,7 +88,7 @@ struct SourceDateEpoch {
     /// The stage must do nothing else.
     private func download(of stage: Stage) throws(DockerfileError) -> Pb_SourceOp {
         var values = globals.variables
-        values.remove(Self.argument)
+        values.remove([Self.argument])
         guard try globals.expand(stage.baseName, values).text == "scratch" else {
             throw DockerfileError(.invalidInstruction, "\(Self.argument) stage must use FROM scratch")
         }

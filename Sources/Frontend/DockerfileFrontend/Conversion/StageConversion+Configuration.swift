@@ -34,7 +34,7 @@ extension StageConversion {
             var all = stage.image.config.exposedPorts ?? [:]
             for spec in specs { all[spec] = ImageConfig.Empty() }
             stage.image.config.exposedPorts = all.isEmpty ? nil : all
-            text = "EXPOSE " + GoText.listed(specs)
+            text = "EXPOSE " + (options.release.hasPlainPorts ? specs.joined(separator: " ") : GoText.listed(specs))
         case .volume(let paths):
             var expanded: [String] = []
             for path in paths { expanded.append(try expand(path, instruction)) }
@@ -65,7 +65,7 @@ extension StageConversion {
         case .maintainer(let name):
             stage.image.author = name
             text = "MAINTAINER " + name
-        case .arg, .env, .label, .run, .copy, .workdir: return
+        case .arg, .env, .label, .run, .copy, .workdir, .unset: return
         }
         history(text, makesLayer: false)
     }

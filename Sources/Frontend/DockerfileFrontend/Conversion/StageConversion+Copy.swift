@@ -13,6 +13,15 @@ extension StageConversion {
         let title = stepName(name)
         var template = try copy.action(in: stage.directory)
         if !copy.owner.isEmpty { template.owner = owner(copy.owner) }
+        // With a mode, the files are copied onto the stage, which has a user database.
+        if copy.isLinked, copy.mode.isEmpty,
+            [template.owner.user, template.owner.group].contains(where: { !$0.byName.name.isEmpty })
+        {
+            throw DockerfileError(
+                .invalidInstruction,
+                "--chown=\(copy.owner): user and group names can't be resolved when used with --link, "
+                    + "use numeric uid[:gid] instead")
+        }
         try copy.checkChecksum()
 
         let repeated = ([template.dest, copy.owner, copy.mode] + copy.excludes).reduce(0) { $0 + $1.utf8.count + 2 }
@@ -86,7 +95,8 @@ extension StageConversion {
             // A remote source is an op of its own.
             try ConversionBudget.spend(repeatedBytes(instruction) + title.utf8.count + instruction.original.utf8.count)
         }
-        if let repository {
+        if var repository {
+            repository.logsCommands = options.logsGitCommands
             let remote = try copy.checked(repository).source(keepsGitDirectory: copy.keepsGitDirectory ?? false)
             action.src = "/"
             let edge = draft.builder.addSource(

@@ -8,7 +8,7 @@ extension StageConversion {
     /// Adds the exec op of RUN.
     mutating func convertRun(_ run: Instruction.Run, _ step: StagePlan.Step) throws(DockerfileError) {
         let instruction = step.instruction
-        guard run.devices.isEmpty || options.allowsDevices else {
+        guard run.devices.isEmpty || options.release.hasDevices else {
             throw DockerfileError(
                 .invalidInstruction,
                 "device feature is only supported in Dockerfile frontend 1.14.0-labs or later; "

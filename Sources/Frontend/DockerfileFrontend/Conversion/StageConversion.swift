@@ -26,6 +26,7 @@ struct StageConversion {
         self.number = number
         stage = stages.plans[number]
         if let base = stage.base { stage.inherit(stages.plans[base]) }
+        do throws(DockerfileError) { try resetBase() } catch { throw error.located(at: [stage.lines]) }
         begin()
         try ConversionBudget.spend(stage.variables.environment.bytes)
         for step in stage.steps {
@@ -79,6 +80,7 @@ struct StageConversion {
             try convertRun(run, step)
         case .copy(let copy): try convertCopy(copy, step)
         case .workdir(let path): try setDirectory(path, instruction)
+        case .unset(let field, let names): try unset(field, names, instruction)
         default: try configure(instruction)
         }
     }
@@ -182,7 +184,7 @@ struct StageConversion {
     mutating func owner(_ text: String) -> Pb_ChownOpt {
         stages.use("/etc/passwd", of: number)
         stages.use("/etc/group", of: number)
-        return Pb_ChownOpt(text)
+        return Pb_ChownOpt(options.release.omitsEmptyGroup && text.hasSuffix(":") ? String(text.dropLast()) : text)
     }
 
     /// Returns the source from which a step reads `path`.

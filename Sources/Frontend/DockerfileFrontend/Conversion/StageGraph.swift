@@ -142,7 +142,8 @@ struct StageGraph {
         let plan = plans[index]
         guard plan.isLoaded, plan.stepCount == 0 else { return }
         plans[index].triggers = []
-        for (position, trigger) in plan.triggers.enumerated() where !ignoresTriggers {
+        for (position, trigger) in plan.triggers.enumerated() where !ignoresTriggers && !plan.resets.contains(.onbuild)
+        {
             try append(try triggered(trigger, plan), to: index, at: position)
         }
         let hasImage = plan.base == nil && plan.baseName != "scratch"

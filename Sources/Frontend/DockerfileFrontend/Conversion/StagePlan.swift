@@ -39,6 +39,8 @@ struct StagePlan {
     var baseConfig: [UInt8]?
     /// The ONBUILD triggers of the base image or stage.
     var triggers: [String] = []
+    /// The fields of the base's config that the stage does not inherit.
+    var resets: Set<ConfigField> = []
 
     var root: DefinitionBuilder.Edge?
     var variables: StageVariables

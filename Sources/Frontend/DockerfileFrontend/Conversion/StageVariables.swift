@@ -18,6 +18,12 @@ struct StageVariables {
         }
     }
 
+    /// Removes variables and build arguments.
+    mutating func remove(_ names: Set<String>) {
+        environment.remove(names)
+        arguments.removeAll { names.contains($0.name) }
+    }
+
     /// The build arguments as the image history shows them, such as `|2 A=1 B=2`; empty without any.
     var argumentTexts: [String] {
         let texts = arguments.map { $0.name + "=" + (environment[$0.name] ?? $0.value ?? "") }
@@ -39,7 +45,8 @@ struct StageVariables {
     func displayText(_ text: String, asShell: Bool = false, masking: [String] = []) -> String {
         var variables = environment
         for name in masking { variables.set(name, "****") }
-        let options = WordExpander.Options(escape: escape, keepsQuotes: asShell, keepsUnknown: asShell)
+        let options = WordExpander.Options(
+            escape: escape, keepsQuotes: asShell, keepsEscapes: asShell, keepsUnknown: asShell)
         let expanded = (try? WordExpander.expand(text, options: options) { variables[$0] })?.text ?? text
         let keyword = expanded.prefix { !$0.isWhitespace }
         return keyword.uppercased() + expanded.dropFirst(keyword.count)

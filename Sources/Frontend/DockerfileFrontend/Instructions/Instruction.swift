@@ -27,6 +27,8 @@ struct Instruction: Hashable, Sendable {
         case shell([String])
         case onBuild(String)
         case maintainer(String)
+        /// ENV, LABEL or VOLUME with `--unset`.
+        case unset(ConfigField, [String])
     }
 
     /// `name[=value]` of ARG.

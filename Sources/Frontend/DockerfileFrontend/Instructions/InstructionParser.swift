@@ -24,7 +24,9 @@ struct InstructionParser {
 
     private func body(_ raw: RawInstruction) throws(DockerfileError) -> Instruction.Body {
         if Self.names.contains(raw.name), !Self.namesWithFlags.contains(raw.name) {
-            _ = try InstructionFlags(raw.flags, allowed: [:])
+            let removes: Bool = ["ENV", "LABEL", "VOLUME"].contains(raw.name)
+            let flags = try InstructionFlags(raw.flags, allowed: removes ? ["unset": .boolean] : [:])
+            if flags.boolean("unset") == true { return try unset(raw) }
         }
         switch raw.name {
         case "ARG": return .arg(try arguments(raw))
@@ -43,13 +45,7 @@ struct InstructionParser {
             let ports = Self.words(raw.arguments)
             guard !ports.isEmpty else { throw atLeastOne(raw) }
             return .expose(ports)
-        case "VOLUME":
-            let volumes = try execForm(raw.arguments) ?? Self.words(raw.arguments)
-            guard !volumes.isEmpty else { throw atLeastOne(raw) }
-            guard !volumes.contains(where: \.trimmed.isEmpty) else {
-                throw failure("VOLUME specified can not be an empty string")
-            }
-            return .volume(volumes.map { String($0.trimmed) })
+        case "VOLUME": return .volume(try volumes(raw))
         case "SHELL":
             guard case .strings(let words) = ExecForm.parse(raw.arguments) else {
                 throw failure("SHELL requires the arguments to be in JSON form")
@@ -66,7 +62,7 @@ struct InstructionParser {
     }
 
     func stage(_ raw: RawInstruction) throws(DockerfileError) -> Stage {
-        let flags = try InstructionFlags(raw.flags, allowed: ["platform": .text])
+        let flags = try InstructionFlags(raw.flags, allowed: ["platform": .text, "reset": .list])
         let words = Self.words(raw.arguments)
         guard words.count == 1 || (words.count == 3 && words[1].lowercased() == "as") else {
             throw failure("FROM requires either one or three arguments")
@@ -82,7 +78,38 @@ struct InstructionParser {
         }
         return Stage(
             name: name, baseName: words[0], platform: flags.text("platform"), original: raw.original,
-            fromKeyword: raw.keyword, lines: raw.lines, comments: raw.comments)
+            fromKeyword: raw.keyword, lines: raw.lines, comments: raw.comments, resets: try resets(flags.list("reset")))
+    }
+
+    private func resets(_ lists: [String]) throws(DockerfileError) -> Set<ConfigField> {
+        var fields: Set<ConfigField> = []
+        for name in lists.flatMap({ $0.split(separator: ",", omittingEmptySubsequences: false) }).map(String.init) {
+            guard let named = name == "all" ? ConfigField.allCases : ConfigField(rawValue: name).map({ [$0] }) else {
+                let valid: String = ConfigField.allCases.map(\.rawValue).joined(separator: ", ")
+                throw failure("invalid FROM --reset value: \(GoText.quoted(name)); use all, or some of \(valid)")
+            }
+            fields.formUnion(named)
+        }
+        return fields
+    }
+
+    private func unset(_ raw: RawInstruction) throws(DockerfileError) -> Instruction.Body {
+        guard raw.name != "VOLUME" else { return .unset(.volume, try volumes(raw)) }
+        let names: [String] = ShellWords.split(raw.arguments, escape: escape)
+        guard !names.isEmpty else { throw failure("\(raw.name) --unset requires at least one argument") }
+        if let pair = names.first(where: { $0.contains("=") }) {
+            throw failure("\(raw.name) --unset does not accept values: \(pair)")
+        }
+        return .unset(raw.name == "ENV" ? .env : .label, names)
+    }
+
+    private func volumes(_ raw: RawInstruction) throws(DockerfileError) -> [String] {
+        let volumes = try execForm(raw.arguments) ?? Self.words(raw.arguments)
+        guard !volumes.isEmpty else { throw atLeastOne(raw) }
+        guard !volumes.contains(where: \.trimmed.isEmpty) else {
+            throw failure("VOLUME specified can not be an empty string")
+        }
+        return volumes.map { String($0.trimmed) }
     }
 
     private func atLeastOne(_ raw: RawInstruction) -> DockerfileError {

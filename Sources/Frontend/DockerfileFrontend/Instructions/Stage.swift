@@ -11,6 +11,13 @@ struct Stage: Hashable, Sendable {
     var instructions: [Instruction] = []
     var lines: LineRange
     var comments: [String] = []
+    /// The values of `--reset`.
+    var resets: Set<ConfigField> = []
+}
+
+/// A field of an image's config, named after the instruction that sets it.
+enum ConfigField: String, CaseIterable, Sendable {
+    case cmd, entrypoint, env, expose, healthcheck, label, onbuild, shell, stopsignal, user, volume, workdir
 }
 
 /// A parsed Dockerfile: global arguments and stages.

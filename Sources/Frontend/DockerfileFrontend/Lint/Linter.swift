@@ -14,6 +14,7 @@ struct Linter: Sendable {
     var comments: [String] = []
     /// Set for the additional platforms of a build, which would repeat the violations of the first.
     var isSilent = false
+    var release: FrontendRelease = .current
     /// Whether stages that the target does not need are checked.
     let coversAllStages: Bool
 
@@ -123,7 +124,8 @@ struct Linter: Sendable {
     /// Reports names such as `TOKEN` and `GITHUB_TOKEN`, but not `TOKEN_PUBLIC_KEY`, `TOKEN_FILE` or `KEYBOARD`.
     mutating func lintSecret(_ name: String, _ variable: String, _ lines: LineRange) {
         let parts = Set(variable.lowercased().split(separator: "_").map(String.init))
-        guard !parts.isDisjoint(with: Self.secretWords), parts.isDisjoint(with: Self.allowedWords) else { return }
+        let isSecret: Bool = !parts.isDisjoint(with: Self.secretWords) || release.suspectsPSW && parts.contains("psw")
+        guard isSecret, parts.isDisjoint(with: Self.allowedWords) else { return }
         report(
             .secretsUsedInArgOrEnv,
             "Do not use ARG or ENV instructions for sensitive data (\(name) \(GoText.quoted(variable)))", lines)

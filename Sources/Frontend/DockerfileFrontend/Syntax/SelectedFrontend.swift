@@ -9,7 +9,8 @@ struct SelectedFrontend: Sendable {
     /// The build arguments of BuildKit that need no newer release, without their prefix.
     private static let knownArguments: Set<String> = [
         "ATTEST_PROVENANCE", "ATTEST_SBOM", "BUILD_NAME", "CACHE_MOUNT_NS", "CONTEXT_KEEP_GIT_DIR", "DISABLE_ONBUILD",
-        "DOCKERFILE_CHECK", "GIT_ADVICE", "INLINE_BUILDINFO_ATTRS", "INLINE_CACHE", "MULTI_PLATFORM",
+        "DOCKERFILE_CHECK", "GIT_ADVICE", "GIT_DEBUG_COMMANDS", "INLINE_BUILDINFO_ATTRS", "INLINE_CACHE",
+        "MULTI_PLATFORM",
         "SANDBOX_HOSTNAME", "SBOM_SCAN_CONTEXT", "SBOM_SCAN_STAGE", "SYNTAX",
     ]
 
@@ -17,8 +18,7 @@ struct SelectedFrontend: Sendable {
     private let line: String?
     /// Whether the tag moves to each new release, which may accept what the built-in frontend rejects.
     private let isFloating: Bool
-    /// Whether the tag is of the `labs` channel, which adds `RUN --device`.
-    let isLabs: Bool
+    let release: FrontendRelease
 
     /// Throws `frontendImage` unless the built-in frontend may run in place of `image`.
     ///
@@ -36,15 +36,16 @@ struct SelectedFrontend: Sendable {
             throw runsImage("")
         }
         let tag = reference.tag ?? ""
-        let release = tag.hasSuffix("-labs") ? String(tag.dropLast("-labs".count)) : tag
+        let name = tag.hasSuffix("-labs") ? String(tag.dropLast("-labs".count)) : tag
         self.image = image
         self.line = line
-        isLabs = release != tag || tag == "labs"
-        isFloating = release == "1" || tag == "latest" || tag == "labs"
-        guard reference.digest == nil, isFloating || [Self.version, Self.version + ".0"].contains(release) else {
-            throw runsImage(
-                ", because the built-in frontend serves only the tags 1 and \(Self.version), without a digest")
+        isFloating = name == "1" || tag == "latest" || tag == "labs"
+        let named: FrontendRelease? = FrontendRelease.all.first { [$0.name, $0.name + ".0"].contains(name) }
+        guard reference.digest == nil, let minor = (isFloating ? .current : named)?.minor else {
+            let tags: String = FrontendRelease.all.map(\.name).joined(separator: " and ")
+            throw runsImage(", because the built-in frontend serves only the tags 1, \(tags), without a digest")
         }
+        release = FrontendRelease(minor: minor, isLabs: name != tag || tag == "labs")
         let prefix: String = "build-arg:BUILDKIT_"
         let names: [String] = attributes.keys.filter { $0.hasPrefix(prefix) }.map { String($0.dropFirst(prefix.count)) }
         if isFloating, let unknown = names.filter({ !Self.knownArguments.contains($0) }).min() {
@@ -56,7 +57,7 @@ struct SelectedFrontend: Sendable {
         guard try await environment.allowsUnchanged(reference) else {
             throw runsImage(", because a source policy replaces it")
         }
-        await environment.showFrontend("using the built-in frontend \(Self.version) for \(image)")
+        await environment.showFrontend("using the built-in frontend \(release.name) for \(image)")
     }
 
     /// Returns the error that has the image run after the built-in frontend has failed; nil if it cannot do better.

@@ -1,6 +1,6 @@
 /// Expands `$name` and `${name…}` in a word and removes quotes and escapes, as Docker does.
 ///
-/// Follows "Environment replacement" in the Dockerfile reference, and otherwise BuildKit v0.33's `shell` package.
+/// Follows "Environment replacement" in the Dockerfile reference, and otherwise BuildKit v0.35's `shell` package.
 struct WordExpander {
     /// The treatment of quotes, escapes and undefined variables.
     struct Options: Hashable, Sendable {
@@ -35,6 +35,8 @@ struct WordExpander {
     var unknown: [String] = []
     var used: [String] = []
     private var keepsEscapes: Bool
+    /// Whether the text becomes a pattern, in which an escape character from inside quotes must stay literal.
+    private var isInPattern: Bool = false
     private var depth = 0
     private var outputCount = 0
     private var words: [String] = []
@@ -95,14 +97,14 @@ struct WordExpander {
 
     /// Expands up to and including `stop`, or to the end of the text.
     mutating func run(
-        until stop: Unicode.Scalar?, keepsEscapes: Bool
+        until stop: Unicode.Scalar?, keepsEscapes: Bool, isPattern: Bool = false
     ) throws(DockerfileError) -> String.UnicodeScalarView {
-        let outerKeepsEscapes = self.keepsEscapes
-        self.keepsEscapes = keepsEscapes
+        let outer: (Bool, Bool) = (self.keepsEscapes, isInPattern)
+        (self.keepsEscapes, isInPattern) = (keepsEscapes, isPattern)
         depth += 1
         defer {
             depth -= 1
-            self.keepsEscapes = outerKeepsEscapes
+            (self.keepsEscapes, isInPattern) = outer
         }
         guard depth <= DockerfileLimits.expansionDepthMax else {
             throw failure("more than \(DockerfileLimits.expansionDepthMax) nested substitutions")
@@ -181,6 +183,7 @@ struct WordExpander {
                 if options.keepsQuotes { result.append("'") }
                 return result
             }
+            if isInPattern, scalar == options.escape { result.append(scalar) }
             result.append(scalar)
         }
         throw failure("unexpected end of statement while looking for matching single-quote")
@@ -208,6 +211,7 @@ struct WordExpander {
                 // Inside double quotes only these can be escaped.
                 let isEscaped = next == "\"" || next == "$" || next == options.escape
                 if keepsEscapes || !isEscaped { result.append(scalar) }
+                if isInPattern, !isEscaped { result.append(scalar) }
                 result.append(next)
                 position += 1
             default:
@@ -286,9 +290,9 @@ struct WordExpander {
     ///
     /// At the end of the text, throws an error that names `missing`.
     private mutating func part(
-        until stop: Unicode.Scalar, keepsEscapes: Bool, missing: String
+        until stop: Unicode.Scalar, keepsEscapes: Bool, isPattern: Bool, missing: String
     ) throws(DockerfileError) -> String {
-        do { return String(try run(until: stop, keepsEscapes: keepsEscapes)) } catch {
+        do { return String(try run(until: stop, keepsEscapes: keepsEscapes, isPattern: isPattern)) } catch {
             throw current == nil ? failure("syntax error: missing \(missing)") : error
         }
     }
@@ -301,7 +305,7 @@ struct WordExpander {
         guard trims ? !treatsEmptyAsUnset : "+-?".unicodeScalars.contains(modifier) else {
             throw failure("unsupported modifier (\(mark)) in substitution")
         }
-        let word = try part(until: "}", keepsEscapes: trims, missing: "'}'")
+        let word = try part(until: "}", keepsEscapes: trims, isPattern: trims, missing: "'}'")
         let value = find(name)
         if value == nil, options.keepsUnknown { return "${\(name)\(mark)\(word)}".unicodeScalars }
         let isSet = value.map { !(treatsEmptyAsUnset && $0.isEmpty) } ?? false
@@ -351,8 +355,8 @@ struct WordExpander {
     private mutating func replaced(_ name: String) throws(DockerfileError) -> String.UnicodeScalarView {
         let replacesAll = current == "/"
         if replacesAll { position += 1 }
-        let pattern = try part(until: "/", keepsEscapes: true, missing: "'/' in ${}")
-        let replacement = try part(until: "}", keepsEscapes: true, missing: "'}'").unicodeScalars
+        let pattern = try part(until: "/", keepsEscapes: true, isPattern: true, missing: "'/' in ${}")
+        let replacement = try part(until: "}", keepsEscapes: true, isPattern: false, missing: "'}'").unicodeScalars
         let found = find(name)
         if found == nil, options.keepsUnknown {
             return "${\(name)/\(replacesAll ? "/" : "")\(pattern)/\(replacement)}".unicodeScalars

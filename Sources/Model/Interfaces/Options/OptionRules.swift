@@ -232,7 +232,7 @@ package enum OptionRules {
         (.source, .harmless, "git.keepgitdir git.authheadersecret git.authtokensecret git.knownsshhosts"),
         (.source, .harmless, "git.mountsshsock git.checksum git.skipsubmodules git.mtime git.fetchbycommit"),
         (.source, .harmless, "git.checkoutbundle git.sig.pubkey git.sig.rejectexpired git.sig.requiresignedtag"),
-        (.source, .harmless, "git.sig.ignoresignedtag"),
+        (.source, .harmless, "git.sig.ignoresignedtag git.advice git.debugcommands"),
         (.source, .bounded(.egress), "git.fullurl git.bundle"),
 
         (.exporter, .bounded(.egress), "name push push-by-digest registry.insecure delta"),
