@@ -91,6 +91,7 @@ let package = Package(
         library("CNGHTTP2", "libnghttp2", apt: "libnghttp2-dev"),
         library("CMicroHTTPD", "libmicrohttpd", apt: "libmicrohttpd-dev"),
         library("CJose", "jose", apt: "libjose-dev"),
+        library("CExpat", "expat", apt: "libexpat1-dev"),
         library("CYAML", "yaml-0.1", apt: "libyaml-dev"),
         .target(name: "CCommit", path: "Sources/System/CCommit"),
         .target(
@@ -111,7 +112,7 @@ let package = Package(
         target("Isolation", in: "Sources/System", ["CLinux", "Files", "Tasks"]),
         target("Processes", in: "Sources/System", ["CLinux", "Files"]),
         target("Rootless", in: "Sources/System", ["CLinux", "Files", "Processes"]),
-        target("Signatures", in: "Sources/System", ["CJose", "Files", "Processes", "Tasks"]),
+        target("Signatures", in: "Sources/System", ["CJose", "CSodium", "Files", "Processes", "Tasks"]),
         target("Sockets", in: "Sources/System", ["CLinux", "Files", "IPAddresses"]),
         target("Tasks", in: "Sources/System", []),
         target("Telemetry", in: "Sources/System", ["Tasks"]),
@@ -210,8 +211,8 @@ let package = Package(
         target(
             "RemoteCache", in: "Sources/Cache",
             [
-                "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
-                "Interfaces", "LLB", "OCI", "Registry", "Solver", "Tasks", "TextFiles",
+                "CExpat", "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
+                "Interfaces", "LLB", "OCI", "Processes", "Registry", "Solver", "Tasks", "TextFiles",
             ]),
 
         // Services that the nodes share.

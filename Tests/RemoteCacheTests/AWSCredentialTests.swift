@@ -203,7 +203,8 @@ import Testing
         let server = try await LoopbackHTTPServer.start { _ in
             count.add(1, ordering: .relaxed).newValue == 1
                 ? .init(400, body: Array("<ErrorResponse><Error><Code>Throttling</Code></Error></ErrorResponse>".utf8))
-                : .init(200, body: Array("<AccessKeyId>ID</AccessKeyId><SecretAccessKey>K</SecretAccessKey>".utf8))
+                : .init(
+                    200, body: Array("<R><AccessKeyId>ID</AccessKeyId><SecretAccessKey>K</SecretAccessKey></R>".utf8))
         }
         let file = try AWSProfileFile(keyID: "unused")
         try file.write(

@@ -63,23 +63,14 @@ struct BackendClient: Sendable {
 
     /// Extracts the human-readable message from an XML or JSON error body.
     static func message(in body: String) -> String {
-        if let code = element("Code", in: body) {
-            return [code, element("Message", in: body)].compactMap(\.self).joined(separator: ": ")
-        }
+        let xml: XMLElements = XMLElements(body.utf8)
+        if let code = xml["Code"] { return [code, xml["Message"]].compactMap(\.self).joined(separator: ": ") }
         if let object = try? JSONDecoder().decode([String: String].self, from: Data(body.utf8)),
             let message = object["msg"] ?? object["message"] ?? object["code"]
         {
             return message
         }
         return body.trimmingCharacters(in: .whitespacesAndNewlines)
-    }
-
-    /// Returns the text of the first XML element with this name.
-    static func element(_ name: String, in body: String) -> String? {
-        guard let start = body.firstRange(of: "<\(name)>"),
-            let end = body[start.upperBound...].firstRange(of: "</\(name)>")
-        else { return nil }
-        return String(body[start.upperBound..<end.lowerBound])
     }
 
     // MARK: Blobs

@@ -74,7 +74,7 @@ final class AWSClient: Sendable {
 
         /// The response to `HEAD` has no body, so it may stand for any code.
         func mayBe(_ codes: Set<String>) -> Bool {
-            guard let code: String = BackendClient.element("Code", in: body) else {
+            guard let code: String = XMLElements(body.utf8)["Code"] else {
                 return body.isEmpty && (status == 400 || status == 403)
             }
             return codes.contains(code)

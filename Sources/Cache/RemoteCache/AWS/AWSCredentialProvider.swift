@@ -85,7 +85,8 @@ struct AWSCredentialProvider: Sendable {
             for (name, value) in headers { request.set(name, value) }
             return AWSClient.Attempt(request: request)
         }.text
-        return try Self.lease(from: "STS") { BackendClient.element($0, in: xml) }
+        let elements: XMLElements = XMLElements(xml.utf8)
+        return try Self.lease(from: "STS") { elements[$0] }
     }
 
     // MARK: Metadata services

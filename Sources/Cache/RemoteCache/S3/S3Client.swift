@@ -102,19 +102,18 @@ package struct S3Client: Sendable {
     /// Parses one page of `ListObjectsV2`, with the token of the next one; nil if it is incomplete or invalid.
     package static func listing(_ xml: [UInt8], below prefix: String) -> (objects: [Object], token: String?)? {
         var (objects, fields) = ([Object](), [String: String]())
-        for element in xml.split(separator: UInt8(ascii: "<")) {
-            let tag = element.prefix { $0 != UInt8(ascii: ">") }
-            switch String(decoding: tag, as: UTF8.self) {
-            case "/Contents":
+        for (name, text) in XMLElements(xml).all {
+            switch name {
+            case "Contents":
                 guard let key = fields.removeValue(forKey: "Key"), key.hasPrefix(prefix),
                     let bytes = fields["Size"].flatMap({ Int64($0) }), (0...1 << 50).contains(bytes),
                     let time = fields["LastModified"].flatMap(Timestamp.init(rfc3339:))
                 else { return nil }
                 objects.append(Object(name: String(key.dropFirst(prefix.count)), bytes: bytes, modified: time.seconds))
-            case "/ListBucketResult":
+            case "ListBucketResult":
                 guard fields["IsTruncated"] == "true" else { return (objects, nil) }
                 return fields["NextContinuationToken"].map { (objects, $0) }
-            case let name: fields[name] = String(decoding: element.dropFirst(tag.count + 1), as: UTF8.self)
+            default: fields[name] = text
             }
         }
         return nil
@@ -162,7 +161,7 @@ package struct S3Client: Sendable {
             let headers = ["x-amz-copy-source": source, "x-amz-copy-source-range": range]
             let copied = try await service.result(
                 request("PUT", key, query: query, headers: headers, body: HTTPBody([])))
-            return BackendClient.element("ETag", in: copied.text)
+            return XMLElements(copied.text.utf8)["ETag"]
         }
     }
 
@@ -195,7 +194,7 @@ package struct S3Client: Sendable {
         _ key: String, partCount: Int, sendPart: @escaping @Sendable (Int, String) async throws -> String?
     ) async throws {
         let created = try await service.result(request("POST", key, query: "uploads=", body: HTTPBody([])))
-        let id = try required(BackendClient.element("UploadId", in: created.text), "UploadId")
+        let id = try required(XMLElements(created.text.utf8)["UploadId"], "UploadId")
         let query = "uploadId=" + PercentEncoding.encode(id)
         do {
             let parts = try await (0..<partCount).concurrentMap(limit: options.uploadParallelism) { index in
