@@ -253,8 +253,8 @@ let package = Package(
         target(
             "Dashboard", in: "Sources/Services",
             [
-                "Admission", "Cluster", "ClusterModel", "DashboardAssets", "DashboardModel", "Gossip", "HTTPServing",
-                "Interfaces", "OCI", "Tasks", protobuf,
+                "Admission", "Cluster", "ClusterModel", "DashboardAssets", "DashboardModel", "Gossip", "HTTP",
+                "HTTPServing", "Interfaces", "OCI", "Tasks", protobuf,
             ]),
         target("DashboardModel", in: "Sources/Services", ["ClusterModel", "Interfaces", "OCI"]),
         target(
@@ -549,7 +549,7 @@ let package = Package(
         tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "SeedFixtures", "Solver", protobuf]),
         tests("SourcePoliciesTests", ["LLB", "SourcePolicies", protobuf]),
         tests("TasksTests", ["Tasks"]),
-        tests("TelemetryTests", ["Telemetry", "TraceExport"]),
+        tests("TelemetryTests", ["HTTP", "Telemetry", "TraceExport"]),
         tests("TransferTests", ["ClusterModel", "OCI", "PathPatterns", "Transfer"]),
         tests("UVLoopTests", ["UVLoop"]),
         tests("WireTests", ["ClusterKeys", "ClusterModel", "Sodium", "UVLoop", "Wire", logging]),

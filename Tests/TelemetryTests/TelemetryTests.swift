@@ -1,4 +1,5 @@
 import Foundation
+import HTTP
 import Telemetry
 import Testing
 
@@ -42,16 +43,16 @@ import Testing
         func read(_ variables: [String: String]) -> String {
             let settings = TraceSettings(
                 environment: Dictionary(uniqueKeysWithValues: variables.map { ("OTEL_" + $0.key, $0.value) }))
-            let collector = settings.collector.map { "\($0.isGRPC ? "grpc" : "post") \($0.url)" } ?? "none"
+            let collector = settings.collector.map { "\($0.isGRPC ? "grpc" : "post") \($0.url.url)" } ?? "none"
             return "\(collector) \(settings.warnings.count)"
         }
         let (all, own, kind) = ("EXPORTER_OTLP_ENDPOINT", "EXPORTER_OTLP_TRACES_ENDPOINT", "EXPORTER_OTLP_PROTOCOL")
         let cases: [([String: String], String)] = [
-            ([:], "none 0"), ([all: "http://c:4317"], "grpc http://c:4317 0"),
-            ([all: "c:4317", "EXPORTER_OTLP_INSECURE": "true"], "grpc http://c:4317 0"),
+            ([:], "none 0"), ([all: "http://c:4317"], "grpc http://c:4317/ 0"),
+            ([all: "c:4317", "EXPORTER_OTLP_INSECURE": "true"], "grpc http://c:4317/ 0"),
             ([all: "https://c/a/", kind: "http/protobuf"], "post https://c/a/v1/traces 0"),
             ([all: "http://c", own: "http://d/t", kind: "http/protobuf"], "post http://d/t 0"),
-            (["TRACES_EXPORTER": "otlp", "TRACES_SAMPLER": "xray"], "grpc http://localhost:4317 1"),
+            (["TRACES_EXPORTER": "otlp", "TRACES_SAMPLER": "xray"], "grpc http://localhost:4317/ 1"),
             ([all: "http://c", "TRACES_EXPORTER": "none"], "none 0"),
             ([all: "http://c", "SDK_DISABLED": "true"], "none 0"),
             ([all: "http://c", kind: "http/json"], "none 1"), ([all: "ftp://c"], "none 1"),

@@ -104,7 +104,7 @@ extension TraceSettings.Collector {
     private func post(_ bytes: [UInt8]) async throws {
         let client = HTTPClient()
         defer { client.shutdown() }
-        var request = HTTPRequest("POST", url: url.absoluteString, body: HTTPBody(bytes))
+        var request = HTTPRequest("POST", url: url.url, body: HTTPBody(bytes))
         for (name, value) in headers { request.set(name, value) }
         request.set("Content-Type", "application/x-protobuf")
         if let authority { request.trust.authorities = Array(try Data(contentsOf: URL(filePath: authority))) }
@@ -119,15 +119,15 @@ extension TraceSettings.Collector {
         let isSecure = url.scheme == "https"
         let files = TLSContext.Files(authority: authority, certificate: certificate, key: key)
         let tls = isSecure ? try TLSContext.client(files) : nil
-        let host = (url.host() ?? "").trimmingCharacters(in: ["[", "]"])
         let socket = try await Socket.connect(
-            host: host, port: UInt16(clamping: url.port ?? (isSecure ? 443 : 80)), within: timeout,
+            host: url.hostName, port: UInt16(url.effectivePort) ?? 0, within: timeout,
             on: try SocketPoller())
         var metadata = Metadata()
         for (name, value) in headers { metadata.addString(value, forKey: name.lowercased()) }
         let method = MethodDescriptor(fullyQualifiedService: SpanQueue.grpcService, method: SpanQueue.grpcMethod)
         do {
-            try await withGRPCClient(transport: HTTP2ClientTransport(socket, tls: tls, authority: host)) { [metadata] in
+            try await withGRPCClient(transport: HTTP2ClientTransport(socket, tls: tls, authority: url.hostName)) {
+                [metadata] in
                 try await $0.send(bytes, to: method, metadata: metadata)
             }
         } catch let error as RPCError {

@@ -1,4 +1,5 @@
 internal import Foundation
+internal import HTTP
 package import Telemetry
 
 /// The trace export settings from OpenTelemetry's environment variables.
@@ -8,7 +9,7 @@ package struct TraceSettings: Sendable {
     /// The receiver of spans.
     package struct Collector: Sendable {
         /// Includes the path for HTTP.
-        var url: URL
+        var url: HTTPAddress
         var isGRPC: Bool
         var headers: [String: String] = [:]
         /// The timeout of one request.
@@ -19,7 +20,7 @@ package struct TraceSettings: Sendable {
         var key: String?
 
         /// The address without credentials.
-        package var name: String { "\(url.scheme ?? "")://\(url.host() ?? "")\(url.port.map { ":\($0)" } ?? "")" }
+        package var name: String { url.origin }
     }
 
     /// Nil when no spans are to be sent.
@@ -79,12 +80,12 @@ package struct TraceSettings: Sendable {
             return refuse(name("PROTOCOL"), "must be grpc or http/protobuf")
         }
         let isGRPC = kind == "grpc"
-        var text = value("ENDPOINT") ?? (isGRPC ? "http://localhost:4317" : "http://localhost:4318")
-        if !text.contains("://") { text = (value("INSECURE")?.lowercased() == "true" ? "http://" : "https://") + text }
-        guard var url = URL(string: text), url.scheme == "http" || url.scheme == "https", url.host()?.isEmpty == false,
-            (1...65_535).contains(url.port ?? 1)
+        let text = value("ENDPOINT") ?? (isGRPC ? "http://localhost:4317" : "http://localhost:4318")
+        let scheme: String = value("INSECURE")?.lowercased() == "true" ? "http" : "https"
+        let isBase: Bool = !isGRPC && environment["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"] == nil
+        guard let given = HTTPAddress(text, defaultScheme: scheme), given.isHTTP, given.port != "0",
+            let url = isBase ? given.appending(path: "v1/traces") : given
         else { return refuse(name("ENDPOINT"), "must be a URL such as http://collector:4317") }
-        if !isGRPC, environment["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"] == nil { url.append(path: "v1/traces") }
         var collector = Collector(url: url, isGRPC: isGRPC, headers: Self.pairs(value("HEADERS")))
         collector.timeout = milliseconds(name("TIMEOUT")) ?? collector.timeout
         collector.authority = value("CERTIFICATE")

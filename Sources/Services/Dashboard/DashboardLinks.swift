@@ -2,6 +2,7 @@ internal import Cluster
 internal import ClusterModel
 internal import Foundation
 internal import Gossip
+internal import HTTP
 internal import SwiftProtobuf
 internal import Synchronization
 
@@ -75,8 +76,8 @@ final class DashboardLinks: Sendable {
     /// Returns a node's URL if the client can open it.
     private static func address(_ text: String, isOnThisMachine: Bool) -> String? {
         guard text.utf8.count <= addressBytesMax, text.utf8.allSatisfy({ (0x21..<0x7F).contains($0) }),
-            let url = URL(string: text), ["http", "https"].contains(url.scheme), let host = url.host()
+            let url = HTTPAddress(text), url.isHTTP
         else { return nil }
-        return isOnThisMachine || !PeerAddress(host: host, port: 0).isLoopback ? text : nil
+        return isOnThisMachine || !PeerAddress(host: url.hostName, port: 0).isLoopback ? text : nil
     }
 }

@@ -1,3 +1,4 @@
+internal import HTTP
 internal import IPAddresses
 
 /// The base URL and settings of a registry or one of its mirrors.
@@ -60,28 +61,17 @@ struct RegistryEndpoint: Sendable, Hashable {
     /// The endpoints to pull from, in order: mirrors, then the registry itself.
     static func forPulling(from host: String, in configuration: RegistryConfiguration) -> [RegistryEndpoint] {
         let registry = registry(host, in: configuration)
-        return registry.settings.mirrors.map { mirror($0, of: host, in: configuration) } + [registry]
+        return registry.settings.mirrors.compactMap { mirror($0, of: host, in: configuration) } + [registry]
     }
 
     private static func mirror(
         _ text: String, of host: String, in configuration: RegistryConfiguration
-    ) -> RegistryEndpoint {
-        var rest = Substring(text)
-        var scheme: Scheme?
-        if rest.hasPrefix("http://") {
-            scheme = .http
-            rest = rest.dropFirst("http://".count)
-        } else if rest.hasPrefix("https://") {
-            scheme = .https
-            rest = rest.dropFirst("https://".count)
-        }
-        let slash = rest.firstIndex(of: "/") ?? rest.endIndex
+    ) -> RegistryEndpoint? {
         // As in BuildKit, a user and password are ignored. They would serve every scope, and errors show the host.
-        let mirrorHost = String(rest[..<slash].split(separator: "@").last ?? "")
-        let path = rest[slash...].split(separator: "/").joined(separator: "/")
-        var endpoint = Self.registry(mirrorHost, in: configuration)
-        endpoint.pathPrefix = path
-        endpoint.scheme = scheme ?? endpoint.scheme
+        guard let address = HTTPAddress(text, defaultScheme: "none") else { return nil }
+        var endpoint = Self.registry(address.authority, in: configuration)
+        endpoint.pathPrefix = address.path.split(separator: "/").joined(separator: "/")
+        endpoint.scheme = ["http": .http, "https": .https][address.scheme] ?? endpoint.scheme
         endpoint.mirrors = host
         return endpoint
     }
@@ -90,8 +80,7 @@ struct RegistryEndpoint: Sendable, Hashable {
 extension RegistryClient {
     /// Whether a URL, an image name or a host names this machine's loopback, which other machines do not reach.
     package static func isLoopback(_ address: String) -> Bool {
-        let rest = address.firstRange(of: "://").map { address[$0.upperBound...] } ?? address[...]
-        return IPAddress.isLoopback(authority: String(rest.prefix { $0 != "/" }))
+        HTTPAddress(address, defaultScheme: "https").map { IPAddress.isLoopback(authority: $0.authority) } ?? false
     }
 }
 

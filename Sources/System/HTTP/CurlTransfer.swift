@@ -66,7 +66,7 @@ final class CurlTransfer {
     private func notice(_ isWaiting: Bool) {
         guard isWaiting != isReportedWaiting else { return }
         isReportedWaiting = isWaiting
-        transfer.request.waiting?("waiting for " + Self.host(of: transfer.request.url), !isWaiting)
+        transfer.request.waiting?("waiting for " + (HTTPAddress(transfer.request.url)?.authority ?? ""), !isWaiting)
     }
 
     // MARK: Timeouts and errors
@@ -88,12 +88,6 @@ final class CurlTransfer {
         return HTTPError(.timedOut, "the server sent nothing for \(limit.components.seconds) s \(when)")
     }
 
-    private static func host(of url: String) -> String {
-        let rest = url.range(of: "://").map { url[$0.upperBound...] } ?? url[...]
-        let authority = rest.prefix { $0 != "/" && $0 != "?" && $0 != "#" }
-        return String(authority.split(separator: "@").last ?? authority)
-    }
-
     func outcome(of code: CURLcode) -> Result<Void, any Error> {
         guard code != CURLE_OK else { return .success(()) }
         notice(false)
@@ -106,7 +100,7 @@ final class CurlTransfer {
         }
         if code == CURLE_COULDNT_RESOLVE_HOST, !isSent {
             // Clients match Go's error message.
-            let name = Self.host(of: transfer.request.url).prefix { $0 != ":" }
+            let name = HTTPAddress(transfer.request.url)?.hostName ?? ""
             return .failure(HTTPError(.connect, "dial tcp: lookup \(name): no such host", retryReason: .unknownHost))
         }
         let detail = String(cString: errorBuffer)

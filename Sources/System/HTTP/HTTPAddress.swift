@@ -10,6 +10,10 @@ package struct HTTPAddress: Sendable, Hashable {
     package let host: String
     /// Nil when the URL names no port.
     package let port: String?
+    /// The host in its original case, and without brackets.
+    package let hostName: String
+    /// Starts with a slash, and keeps its escapes.
+    package let path: String
 
     /// Parses `url`, relative to `base` if there is one; nil when it is malformed.
     ///
@@ -35,7 +39,22 @@ package struct HTTPAddress: Sendable, Hashable {
         self.scheme = scheme.lowercased()
         self.host = host.lowercased()
         port = part(CURLUPART_PORT)
+        hostName = host.filter { $0 != "[" && $0 != "]" }
+        path = part(CURLUPART_PATH) ?? "/"
     }
+
+    /// Parses an address that people may write without its scheme.
+    package init?(_ text: String, defaultScheme: String) {
+        self.init(text.utf8.firstRange(of: "://".utf8) == nil ? defaultScheme + "://" + text : text)
+    }
+
+    /// Returns the URL with more segments after its path.
+    package func appending(path more: String) -> HTTPAddress? {
+        let start: Substring = url.prefix { $0 != "?" && $0 != "#" }
+        return HTTPAddress(start + (start.hasSuffix("/") ? "" : "/") + more + url[start.endIndex...])
+    }
+
+    package var isHTTP: Bool { scheme == "http" || scheme == "https" }
 
     /// `host[:port]`.
     package var authority: String { port.map { host + ":" + $0 } ?? host }
@@ -53,7 +72,7 @@ package struct HTTPAddress: Sendable, Hashable {
     }
 
     /// The port that is contacted.
-    var effectivePort: String { port ?? (scheme == "https" ? "443" : "80") }
+    package var effectivePort: String { port ?? (scheme == "https" ? "443" : "80") }
 
     func hasOrigin(of other: HTTPAddress) -> Bool {
         scheme == other.scheme && host == other.host && effectivePort == other.effectivePort

@@ -417,7 +417,10 @@ package struct NodeConfiguration: Sendable {
     package static let registrySettings: [Setting<RegistryHostConfiguration>] = [
         Setting(
             \.mirrors,
-            .list(.string("string", "one HOST[:PORT][/PATH]") { !$0.contains { $0 == "," || $0.isWhitespace } }), .file,
+            .list(
+                .string("string", "one HOST[:PORT][/PATH]") {
+                    !$0.contains(",") && HTTPAddress($0, defaultScheme: "https")?.isHTTP == true
+                }), .file,
             key: "mirrors",
             help: "Mirrors to pull from before the registry itself, as HOST[:PORT][/PATH]"),
         Setting(

@@ -1,4 +1,5 @@
 internal import Foundation
+internal import HTTP
 package import OCI
 internal import Signatures
 
@@ -95,7 +96,7 @@ package struct HTTPFile: Sendable, Hashable {
         if let name = disposition.flatMap(ContentDisposition.filename), !name.isEmpty, !name.hasSuffix("/") {
             return plainName(name)
         }
-        return plainName(URLComponents(string: url)?.path ?? "")
+        return plainName(HTTPAddress(url, keepsPath: true)?.path.removingPercentEncoding ?? "")
     }
 
     /// Returns the last element of a path, or `download` if that is not a valid file name.

@@ -275,10 +275,7 @@ package final class HTTPSource: Sendable {
             }
             return String(decoding: secret, as: UTF8.self)
         }
-        // The secret's name has the host as it is written, which must be the one that libcurl contacts.
-        guard let session = context.session, let host = URL(string: url)?.host,
-            [host.lowercased(), "[\(host.lowercased())]"].contains(HTTPAddress(url)?.host ?? "")
-        else { return nil }
+        guard let session = context.session, let host = HTTPAddress(url)?.hostName else { return nil }
         if let token = try await session.secret("HTTP_AUTH_TOKEN_" + host) {
             return "Bearer " + String(decoding: token, as: UTF8.self)
         }
