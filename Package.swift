@@ -496,7 +496,7 @@ let package = Package(
             "LoginTests",
             [
                 "Authorization", "Cluster", "ClusterKeys", "ClusterModel", "Daemon", "Gossip", "Interfaces", "Login",
-                "NodeFixtures", "Sodium",
+                "NodeFixtures", "Signatures", "Sodium",
             ]),
         // A test target, because it needs `@testable` imports, which a release build does not allow.
         tests(

@@ -5,7 +5,7 @@ package struct TokenClaims: Sendable {
     /// The accepted signature algorithms, with the type of key that each needs.
     private static let keyTypes: [String: String] = [
         "RS256": "RSA", "RS384": "RSA", "RS512": "RSA", "PS256": "RSA", "PS384": "RSA", "PS512": "RSA", "ES256": "EC",
-        "ES384": "EC", "ES512": "EC",
+        "ES384": "EC", "ES512": "EC", "EdDSA": "OKP", "Ed25519": "OKP",
     ]
     /// The claims that describe a token and not a person; rules for jobs rely on them.
     private static let protocolClaims: Set = ["iss", "aud", "azp", "client_id", "acr", "amr"]

@@ -158,9 +158,15 @@ final class IdentityProvider: Sendable {
         }
         let refusal: JSONValue? = JSONValue(parsing: body)
         let code: String = refusal?["error"]?.string ?? "\(response.status)"
-        let remedy = code == "invalid_grant" ? "sign in again" : "check login.client-id and login.client-secret-file"
+        // Only UserInfo gets no form, and it explains a refusal in a header (RFC 6750 §3).
+        let isUserInfo: Bool = request.body == nil
+        let settings: String =
+            isUserInfo ? "the client's scopes at the provider" : "login.client-id and login.client-secret-file"
+        let remedy = code == "invalid_grant" ? "sign in again" : "check " + settings
+        let detail: String? =
+            refusal?["error_description"]?.string ?? (isUserInfo ? response.header("WWW-Authenticate") : nil)
         // RFC 6749 §5.2 allows only printable ASCII in both, but Entra ID adds lines.
-        let reason: String = [code, refusal?["error_description"]?.string].compactMap(\.self).map { text in
+        let reason: String = [code, detail].compactMap(\.self).map { text in
             String(decoding: text.utf8.prefix(Self.reasonBytesMax).prefix { (0x20..<0x7F).contains($0) }, as: UTF8.self)
         }.joined(separator: ": ")
         throw LoginError.denied("\(request.url) has refused the request (\(reason)); \(remedy)")

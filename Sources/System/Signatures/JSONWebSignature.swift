@@ -1,4 +1,6 @@
 internal import CJose
+internal import CSodium
+internal import Foundation
 
 /// A JSON Web Signature in compact form (RFC 7515 §7.1), decoded and verified by libjose.
 package struct JSONWebSignature: Sendable {
@@ -19,7 +21,25 @@ package struct JSONWebSignature: Sendable {
     }
 
     /// Whether the signature is valid for a JSON Web Key, with the algorithm that the header names.
-    package func isSigned(by key: String) -> Bool { peerbuild_jose_verify(parts[0], parts[1], parts[2], key) }
+    package func isSigned(by key: String) -> Bool {
+        guard let fields = try? JSONDecoder().decode(CurveKey.self, from: Data(key.utf8)), fields.crv == "Ed25519"
+        else {
+            return peerbuild_jose_verify(parts[0], parts[1], parts[2], key)
+        }
+        // libjose lacks this curve (RFC 8037).
+        let message: [UInt8] = Array((parts[0] + "." + parts[1]).utf8)
+        guard fields.use ?? "sig" == "sig", let point = Self.decode(fields.x),
+            point.count == crypto_sign_publickeybytes(),
+            let signature = Self.decode(parts[2]), signature.count == crypto_sign_bytes(), sodium_init() >= 0
+        else { return false }
+        return crypto_sign_verify_detached(signature, message, UInt64(message.count), point) == 0
+    }
+
+    private struct CurveKey: Decodable {
+        let crv: String
+        let x: String
+        let use: String?
+    }
 
     private static func decode(_ text: String) -> [UInt8]? {
         let capacity = text.utf8.count
