@@ -38,6 +38,17 @@ internal import Testing
         #expect(ranges.map { range in machine.routed.contains(where: range.overlaps) } == [false, true, true, false])
     }
 
+    @Test func `steps get no subnet that the machine may reach by its default route`() throws {
+        func first(_ addresses: [String], routed: [String] = []) -> String? {
+            StepSubnets.candidates(routed: routed.compactMap { IPv4Subnet($0) }, addresses: addresses, seed: 255)
+                .first?.description
+        }
+        #expect(first(["192.168.1.2", "fd00::1"]) == "10.127.240.0/20")
+        #expect(first(["192.168.1.2"], routed: ["10.127.0.0/16"]) == "10.112.0.0/20")
+        #expect(first(["100.64.0.7", "10.96.0.10"]) == "248.127.240.0/20")
+        #expect(first(["10.0.0.5"], routed: ["240.0.0.0/4"]) == nil)
+    }
+
     @Test func `a node's ports are blocked at its addresses, and at all local ones if it is on this host`() {
         let ports = BlockedPorts([
             .init(hosts: ["192.0.2.1", "2001:db8::1", "no address; drop table"], ports: [7946, 1234]),

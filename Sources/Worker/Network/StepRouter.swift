@@ -13,8 +13,6 @@ internal import Tasks
 /// interface in its `HostFirewall`, and follows a `ForwardingPlan`. A rootless node adds none of these and uses a
 /// `RootlessUplink`.
 final class StepRouter: Sendable {
-    /// The candidate subnets, which avoid the defaults of clouds, Docker, Kubernetes and Podman.
-    static let ranges = (0..<256).compactMap { IPv4Subnet("10.\(112 + $0 / 16).\($0 % 16 * 16).0/20") }
     /// The number of subnets and names to try, because another process can take one between the check and its use.
     private static let attemptsMax = 16
     private static let probePort = "9"
@@ -90,15 +88,14 @@ final class StepRouter: Sendable {
         let resolvers = ResolvConf.ofHost.overridden(by: settings.dns).nameServers
         let hasIPv6 = HostNetwork.addresses().contains { $0.contains(":") && !$0.hasPrefix("fe80:") }
         var failure: any Error = OperationError.unsupported(
-            "all \(ranges.count) candidate subnets overlap routes of the machine")
+            "all candidate subnets overlap routes of the machine; name an unused one with --network-range")
         for attempt in 0..<attemptsMax {
             let id = String(Digest.of(Array("\(root)\0\(attempt)".utf8)).hex.prefix(8))
             // The name belongs to a node in another container with the same root path.
             if if_nametoindex(RouterScripts.interface(id)) != 0 { continue }
-            let start = Int(id.prefix(2), radix: 16) ?? 0
-            let free = (ranges[start...] + ranges[..<start]).filter { range in
-                !machine.routed.contains(where: range.overlaps) && !resolvers.contains(where: range.contains)
-            }
+            let free: [IPv4Subnet] = StepSubnets.candidates(
+                routed: machine.routed, addresses: HostNetwork.routableAddresses() + resolvers,
+                seed: UInt8(id.prefix(2), radix: 16) ?? 0)
             guard let range = settings.range ?? free.first else { break }
             let isRootless = UserNamespace.current != nil
             let mtu = isRootless ? RootlessUplink.mtu : machine.mtu

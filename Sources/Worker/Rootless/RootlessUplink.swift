@@ -21,6 +21,7 @@ final class RootlessUplink: Sendable {
         table inet steps {
             chain staying {
                 type filter hook forward priority filter - 1;
+                iifname "uplink" accept
                 ip daddr { 0.0.0.0/8, 127.0.0.0/8, \(range), 224.0.0.0/3 } goto refused
                 ip6 daddr { ::/64, \(range6), fe80::/9, ff00::/8 } goto refused
             }

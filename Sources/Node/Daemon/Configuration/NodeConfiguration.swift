@@ -309,7 +309,7 @@ package struct NodeConfiguration: Sendable {
                 help: "Set the network of steps: auto, bridge, host or none"),
             Setting(
                 \.worker.networkRange, .optional(.subnet), .flag("network-range"), key: "worker.oci.bridgeSubnet",
-                help: "IPv4 subnet of steps", default: "an unused /20 in 10.112.0.0/12"),
+                help: "IPv4 subnet of steps", default: "a /20 in 10.112.0.0/12 or 248.112.0.0/12"),
             Setting(
                 \.worker.allowsCloudMetadata, .boolean, .flag("allow-cloud-metadata"),
                 key: "worker.oci.allow-cloud-metadata",
