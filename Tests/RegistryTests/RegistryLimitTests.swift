@@ -55,6 +55,7 @@ import Testing
         } _: {
             try await $0.upload(RegistryFixture.blob(bytes)) { HTTPBody(bytes) }
         }
+        #expect(requests.count { $0.method == "DELETE" } == (limit == 1 << 20 ? 1 : 2), "refused uploads are removed")
         let chunks = requests.filter { $0.method == "PATCH" }.map { $0.body.count >> 19 }
         guard limit == 1 << 20 else {
             #expect(outcome == nil && chunks == [2])

@@ -185,7 +185,12 @@ extension Repository {
         request.set("Content-Type", "application/octet-stream")
         request.transfersBlob = true
         let response: HTTPResponse = try await send(request, to: target)
-        guard (200..<300).contains(response.status) else { throw await response.error(target) }
+        guard (200..<300).contains(response.status) else {
+            let error: RegistryError = await response.error(target)
+            // The next attempt begins a new upload, and the registry would keep this one's chunks.
+            if response.status == 413 { try? await send(HTTPRequest("DELETE", url: session.url), to: target).discard() }
+            throw error
+        }
         await response.discard()
         return isLast ? nil : UploadSession(url: uploadURL(in: response) ?? session.url, offset: range.upperBound)
     }

@@ -205,6 +205,7 @@ final class CurlTransfer {
         set(CURLOPT_BUFFERSIZE, Self.bufferBytes)
         // Each refill resets the idle timeout, so the buffer must be small enough for slow links.
         set(CURLOPT_UPLOAD_BUFFERSIZE, 64 << 10)
+        _ = peerbuild_curl_widen_uploads(easy)
         set(CURLOPT_SUPPRESS_CONNECT_HEADERS, 1)
         // Detects a dead host in about a minute, also while the long timeout of a blob applies.
         set(CURLOPT_TCP_KEEPALIVE, 1)

@@ -52,10 +52,13 @@ extension ImageWriter {
     ) async throws -> [String: String] {
         let destinations = try ImageDestinations(input)
         let isInsecure = try input.flag("registry.insecure", default: false)
-        let image = try await assemble(input, kind: .image) { blob in
-            if let name = destinations.pushed.first { try await pushEarly(blob, to: name, isInsecure: isInsecure) }
-        }
-        for name in destinations.pushed {
+        let image: AssembledImage =
+            if let name = destinations.pushed.first {
+                try await assembleAndPush(input, to: name, isInsecure: isInsecure, byDigest: destinations.isByDigest)
+            } else {
+                try await assemble(input, kind: .image)
+            }
+        for name in destinations.pushed.dropFirst() {
             try await push(
                 Upload(image), to: name, isInsecure: isInsecure, byDigest: destinations.isByDigest)
         }

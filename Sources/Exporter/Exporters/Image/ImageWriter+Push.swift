@@ -3,6 +3,7 @@ internal import ImageSource
 internal import Interfaces
 package import OCI
 package import Registry
+internal import Synchronization
 internal import Tasks
 
 /// Pushes of built and saved images.
@@ -33,7 +34,8 @@ extension ImageWriter {
 
     /// The action of a progress line that says why a push waits for its registry.
     package static let waitingAction = "waiting"
-    /// A smaller blob is not worth the second request that asks whether the registry has it.
+    private static let blobsLine: String = "pushing layers"
+    /// The upload of a smaller blob is not worth a start before its image is complete.
     private static let earlyBytesMin: Int64 = 32 << 20
 
     /// Pushes blobs and configs, then manifests, then the root under its tag.
@@ -44,25 +46,65 @@ extension ImageWriter {
         finished: @escaping @Sendable (Descriptor, Repository.UploadOutcome) -> Void = { _, _ in }
     ) async throws {
         try await pushing(to: name, isInsecure: isInsecure) { repository in
-            progress(.started("pushing layers"))
-            let blobs = image.blobs.filter { !ForeignLayer.isType($0.mediaType) }
-            _ = try await blobs.concurrentMap(limit: ImageLoader.parallelMax) { blob in
-                finished(blob, try await upload(blob, origins: image.origins[blob.digest] ?? [], to: repository))
-            }
-            progress(.done("pushing layers"))
-            let id = "pushing manifest for \(name)@\(image.root.digest)"
-            progress(.started(id))
-            for manifest in image.manifests { try await put(manifest, as: manifest.digest.description, to: repository) }
-            try await put(
-                image.root, as: byDigest ? image.root.digest.description : name.tag ?? "latest", to: repository)
-            progress(.done(id))
+            try await uploadBlobs(of: image, except: [], to: repository, finished)
+            try await putManifests(of: image, as: name, byDigest: byDigest, to: repository)
         }
     }
 
-    /// Uploads a large blob ahead of its image, so that the upload overlaps the compression of other layers.
-    func pushEarly(_ blob: Descriptor, to name: Reference, isInsecure: Bool) async throws {
-        guard blob.size >= Self.earlyBytesMin else { return }
-        try await pushing(to: name, isInsecure: isInsecure) { _ = try await upload(blob, origins: [], to: $0) }
+    /// Assembles and pushes an image; large layers are uploaded while the others are still compressed.
+    func assembleAndPush(
+        _ input: ExportInput, to name: Reference, isInsecure: Bool, byDigest: Bool
+    ) async throws -> AssembledImage {
+        let (ready, feed) = AsyncStream.makeStream(of: Descriptor.self)
+        let early: Mutex<Set<Digest>> = Mutex([])
+        async let uploads: Void = pushing(to: name, isInsecure: isInsecure) { try await upload(ready, to: $0) }
+        let image: AssembledImage = try await assemble(input, kind: .image) { blob in
+            guard blob.size >= Self.earlyBytesMin, early.withLock({ $0.insert(blob.digest).inserted }) else { return }
+            feed.yield(blob)
+        }
+        feed.finish()
+        try await pushing(to: name, isInsecure: isInsecure) {
+            try await uploadBlobs(of: Upload(image), except: early.withLock(\.self), to: $0) { _, _ in }
+        }
+        try await uploads
+        try await pushing(to: name, isInsecure: isInsecure) {
+            try await putManifests(of: Upload(image), as: name, byDigest: byDigest, to: $0)
+        }
+        return image
+    }
+
+    private func upload(_ blobs: AsyncStream<Descriptor>, to repository: Repository) async throws {
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            var count: Int = 0
+            for await blob in blobs {
+                count += 1
+                if count > ImageLoader.parallelMax { try await group.next() }
+                group.addTask { _ = try await upload(blob, origins: [], to: repository) }
+            }
+            for try await _ in group {}
+        }
+    }
+
+    private func uploadBlobs(
+        of image: Upload, except others: Set<Digest>, to repository: Repository,
+        _ finished: @escaping @Sendable (Descriptor, Repository.UploadOutcome) -> Void
+    ) async throws {
+        progress(.started(Self.blobsLine))
+        let blobs = image.blobs.filter { !ForeignLayer.isType($0.mediaType) && !others.contains($0.digest) }
+        _ = try await blobs.concurrentMap(limit: ImageLoader.parallelMax) { blob in
+            finished(blob, try await upload(blob, origins: image.origins[blob.digest] ?? [], to: repository))
+        }
+    }
+
+    private func putManifests(
+        of image: Upload, as name: Reference, byDigest: Bool, to repository: Repository
+    ) async throws {
+        progress(.done(Self.blobsLine))
+        let id = "pushing manifest for \(name)@\(image.root.digest)"
+        progress(.started(id))
+        for manifest in image.manifests { try await put(manifest, as: manifest.digest.description, to: repository) }
+        try await put(image.root, as: byDigest ? image.root.digest.description : name.tag ?? "latest", to: repository)
+        progress(.done(id))
     }
 
     private func pushing(to name: Reference, isInsecure: Bool, _ body: (Repository) async throws -> Void) async throws {

@@ -61,7 +61,7 @@ package struct ImageWriter: Sendable {
     /// For `packed`, see `LayerPacker`.
     func assemble(
         _ input: ExportInput, kind: ExporterType,
-        packed: @escaping @Sendable (Descriptor) async throws -> Void = { _ in }
+        packed: @escaping @Sendable (Descriptor) -> Void = { _ in }
     ) async throws -> AssembledImage {
         guard !input.items.isEmpty else { throw ExportError.result("there is no result to export as an image") }
         guard kind != .docker || !input.isMultiPlatform else {

@@ -29,7 +29,7 @@ package struct LayerPacker: Sendable {
     /// Whether non-distributable layers keep their media type and URLs (`prefer-nondist-layers`).
     var keepsForeignLayers = false
     /// Gets each blob that was made on this node, while other layers may still be packed.
-    var packed: @Sendable (Descriptor) async throws -> Void = { _ in }
+    var packed: @Sendable (Descriptor) -> Void = { _ in }
 
     /// Returns the blobs of a chain; base layers keep their original blobs, which need not be on this node.
     ///
@@ -55,7 +55,7 @@ package struct LayerPacker: Sendable {
         guard !layer.isLazy else { throw LazyLayerError() }
         let made = try await blob(of: layer.id, epoch, Self.attributes(of: layer), inBackground: false)
         let blob = described(made.blob, epoch: epoch)
-        try await packed(blob)
+        packed(blob)
         return ImageWriter.Blob(descriptor: blob, diffID: made.diffID, origins: [], created: try created(layer))
     }
 

@@ -1,5 +1,7 @@
 #pragma once
 #include <curl/curl.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
@@ -36,6 +38,17 @@ static inline CURLcode peerbuild_curl_set_open(CURL *handle, curl_opensocket_cal
 static inline const void *peerbuild_curl_destination(const struct curl_sockaddr *address) { return &address->addr; }
 static inline curl_socket_t peerbuild_curl_socket(const struct curl_sockaddr *address) {
     return socket(address->family, address->socktype | SOCK_CLOEXEC, address->protocol);
+}
+// Linux grows a send buffer to 4 MB, which limits an upload to 80 MB/s at 50 ms. A process with CAP_NET_ADMIN may
+// allow more. The second limit keeps that room for bytes in flight, so that a slow link still shows its progress.
+static inline int peerbuild_curl_widen_socket(void *context, curl_socket_t socket, curlsocktype purpose) {
+    int buffer = 16 << 20, unsent = 512 << 10;
+    if (setsockopt(socket, SOL_SOCKET, SO_SNDBUFFORCE, &buffer, sizeof buffer) == 0)
+        setsockopt(socket, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &unsent, sizeof unsent);
+    return CURL_SOCKOPT_OK;
+}
+static inline CURLcode peerbuild_curl_widen_uploads(CURL *handle) {
+    return curl_easy_setopt(handle, CURLOPT_SOCKOPTFUNCTION, peerbuild_curl_widen_socket);
 }
 static inline CURLcode peerbuild_curl_set_blob(CURL *handle, CURLoption option, const void *bytes, size_t count) {
     struct curl_blob blob = {(void *)bytes, count, CURL_BLOB_COPY};
