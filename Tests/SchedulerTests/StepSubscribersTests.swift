@@ -27,6 +27,14 @@ import Testing
         #expect(subscribers.join() == nil)
     }
 
+    @Test func `a step that the solver stops for a repair ends at once, as interrupted`() {
+        var subscribers = StepSubscribers()
+        #expect(subscribers.join() == 1)
+        subscribers.started()
+        #expect(subscribers.leave(1, isLost: false, isInterrupted: true) == .stop)
+        #expect(subscribers.isInterrupted)
+    }
+
     @Test func `a build that fails over and is then cancelled stops its step at once`() {
         var subscribers = StepSubscribers()
         #expect(subscribers.join() == 1)

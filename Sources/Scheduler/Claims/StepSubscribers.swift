@@ -40,10 +40,11 @@ package struct StepSubscribers: Sendable {
 
     /// Removes a subscriber.
     ///
-    /// `isLost` means that its connection broke before it cancelled the step.
-    package mutating func leave(_ number: Int, isLost: Bool) -> Effect {
+    /// `isLost` means that its connection broke before it cancelled the step, and `isInterrupted` that it has cancelled
+    /// the step to run it again or to load its result.
+    package mutating func leave(_ number: Int, isLost: Bool, isInterrupted: Bool = false) -> Effect {
         guard waiting.remove(number) != nil, waiting.isEmpty else { return .keepRunning }
-        guard isLost, hasStarted, !isSuperseded else { return stop(isInterrupted: isLost) }
+        guard isLost, hasStarted, !isSuperseded else { return stop(isInterrupted: isLost || isInterrupted) }
         count += 1
         gracePeriod = count
         return .startGracePeriod(count)

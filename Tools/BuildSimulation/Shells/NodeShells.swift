@@ -73,7 +73,8 @@ final class NodeShells: @unchecked Sendable {
             settings.cacheMounts == nil
             ? nil
             : try? ClusterMounts(
-                disk, mountSettings, claims: claims, invalidations: invalidations, maps: maps, isDraining: { false },
+                disk, mountSettings, claims: claims, invalidations: invalidations, maps: maps,
+                isDraining: { [dialer] in dialer.isDraining },
                 seed: SplitMix64.mix(settings.seed) &+ node.id.rawValue << 32, jobs: jobs, logger: logger)
         runner = SimulatedRunner(node, mounts: mounts, clock: clock)
         let (slots, memory) = (settings.slots(of: node.number), settings.announcedMemory(of: node.number))

@@ -154,7 +154,9 @@ extension SolverShell {
     ///
     /// Returns the result of a `--no-cache` step that ran for an earlier coordinator.
     func prepareForFailover(_ work: inout Dispatcher.Work, _ client: Client) async -> FoundRecord? {
-        work.step.link = client.link
+        work.step.link = RequesterConnection(within: client.link)
+        // A cancelled job must not replace the connection of its successor.
+        if !Task.isCancelled { links[work.assignment.vertex] = work.step.link }
         guard case .exec = work.vertex.operation.op else { return nil }
         work.checkpoints = client.checkpoints
         let build = client.traits.group.map { BuildID("group " + $0) } ?? work.step.build.id

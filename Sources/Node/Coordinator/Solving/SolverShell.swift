@@ -38,6 +38,8 @@ package actor SolverShell: NodeComponent, ResultUser {
     var mountSteps: [VertexID: Promise<Void>] = [:]
     /// The starts of the processes of live vertices.
     var starts: [VertexID: StepStarts] = [:]
+    /// Tells the latest run of each live vertex why it is cancelled.
+    var links: [VertexID: RequesterConnection] = [:]
     /// The invalidations of refreshed steps, which are published together when a build with such steps ends.
     var unpublished: [Invalidation] = []
     /// The origins of the live sources that are saved images.
@@ -121,6 +123,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         broadcasters = broadcasters.filter { solver.vertex($0.key) != nil }
         imageOrigins = imageOrigins.filter { solver.vertex($0.key) != nil }
         starts = starts.filter { solver.vertex($0.key) != nil }
+        links = links.filter { solver.vertex($0.key) != nil }
         offers = offers.filter { solver.vertex($0.key) != nil }
         pinnedIdentifiers = pinnedIdentifiers.filter { solver.vertex($0.key) != nil }
         remoteSources = remoteSources.filter { solver.vertex($0.key) != nil }
@@ -258,7 +261,9 @@ package actor SolverShell: NodeComponent, ResultUser {
                 guard (try? await clock.sleep(for: .seconds(seconds))) != nil else { return }
                 await self.handle(.overdue(id))
             }
-        case .cancel(let id): jobs.cancel(jobName(of: id))
+        case .cancel(let id):
+            if solver.vertex(id) != nil { links[id]?.markInterrupted() }
+            jobs.cancel(jobName(of: id))
         case .alias(let alias, let record):
             guard record.result.holders.contains(.node(dialer.selfID)) else { break }
             jobs.start(for: .current) { [records, logger] in

@@ -43,13 +43,18 @@ final class ClaimWaiter: Sendable {
             defer { group.cancelAll() }
             group.addTask { [self] in
                 defer { holderUpdates.finish() }
-                return .response(
-                    try await executor.claims.acquire(
-                        execution.scopedKey, rejecting: rejecting, skipsSilentArbiters: true
-                    ) { holder in
-                        self.currentHolder.withLock { $0 = holder }
-                        holderUpdates.yield(holder)
-                    })
+                do {
+                    return .response(
+                        try await executor.claims.acquire(
+                            execution.scopedKey, rejecting: rejecting, skipsSilentArbiters: true
+                        ) { holder in
+                            self.currentHolder.withLock { $0 = holder }
+                            holderUpdates.yield(holder)
+                        })
+                } catch {
+                    if !Task.isCancelled { link.markLost() }
+                    throw error
+                }
             }
             group.addTask {
                 for await holder in holders { await self.follow(holder) }

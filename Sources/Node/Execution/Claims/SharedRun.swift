@@ -122,9 +122,10 @@ final class SharedRun: Sendable {
 
     private func leave(_ number: Int) {
         apply { state in
-            let follower = state.followers.first { $0.number == number }?.follower
+            let link: RequesterConnection? = state.followers.first { $0.number == number }?.follower.link
             state.followers.removeAll { $0.number == number }
-            return state.subscribers.leave(number, isLost: follower?.link?.isLost == true)
+            return state.subscribers.leave(
+                number, isLost: link?.isLost == true, isInterrupted: link?.isInterrupted == true)
         }
     }
 

@@ -36,7 +36,7 @@ package struct StepRun: Sendable {
         inputs = request.inputs
         generation = request.generation
         lineage = request.lineage
-        isInterrupted = { [link = request.link] in link?.isLost ?? false }
+        isInterrupted = { [link = request.link] in link?.isInterrupted ?? false }
     }
 
     package subscript<Value>(dynamicMember path: KeyPath<StepRequest, Value>) -> Value { request[keyPath: path] }

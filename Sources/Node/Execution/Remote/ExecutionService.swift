@@ -127,8 +127,10 @@ package struct ExecutionService: NodeComponent {
                 return nil
             }
             group.addTask {
-                // An end or reset of the stream cancels the request; a message means that the build is failing over.
-                if try await link.detectingLoss({ try await stream.receive() }) != nil { link.markLost() }
+                // An end or reset of the stream cancels the request; a message means that no client is the cause.
+                if let message = try await link.detectingLoss({ try await stream.receive() }) {
+                    if message == RequesterConnection.interruption { link.markInterrupted() } else { link.markLost() }
+                }
                 throw CancellationError()
             }
             group.addTask { throw try await executor.evictions.next() }

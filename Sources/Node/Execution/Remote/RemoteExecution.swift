@@ -66,7 +66,7 @@ package final class RemoteExecution: NodeComponent {
         }
         let stream = try await dialer.open(.execute, to: peer)
         return try await withTaskCancellationHandler {
-            defer { if link?.isLost == true { detach(stream) } else { end(stream) } }
+            defer { if let link, link.isInterrupted { leave(stream, isLost: link.isLost) } else { end(stream) } }
             try await stream.send(request)
             while true {
                 let message = try await stream.receive(Peerbuild_Peer_V1_ExecuteEvent.self)
@@ -97,15 +97,15 @@ package final class RemoteExecution: NodeComponent {
                 }
             }
         } onCancel: {
-            if link?.isLost != true { end(stream) }
+            if link?.isInterrupted != true { end(stream) }
         }
     }
 
-    /// Ends a stream so that its step keeps running for a while, as if the link had broken.
-    private func detach(_ stream: any PeerStream) {
+    /// Ends a stream for the cluster's reasons; with `isLost`, its step keeps running as if the link had broken.
+    private func leave(_ stream: any PeerStream, isLost: Bool) {
         jobs.start { [self] in
             _ = try? await withTimeout(Self.detachTimeout, clock: dialer.clock) {
-                try await stream.send([1])
+                try await stream.send(isLost ? [1] : RequesterConnection.interruption)
                 await stream.finish()
                 // A reset could overtake the message.
                 while try await stream.receive() != nil {}
@@ -182,9 +182,18 @@ package final class RemoteExecution: NodeComponent {
 /// A build that fails over to another coordinator counts as disconnected too.
 package final class RequesterConnection: Sendable {
     private let lost = Atomic(false)
+    private let interrupted: Atomic<Bool> = Atomic(false)
     private let outer: RequesterConnection?
+    /// The message by which a requester reports `markInterrupted`; any other one reports `markLost`.
+    static let interruption: [UInt8] = [2]
 
     package var isLost: Bool { lost.load(ordering: .acquiring) || outer?.isLost == true }
+
+    /// Whether the cluster, and not a client, has made the requester leave.
+    var isInterrupted: Bool { isLost || interrupted.load(ordering: .acquiring) || outer?.isInterrupted == true }
+
+    /// Records that the requester stops the step although a build still needs its vertex.
+    package func markInterrupted() { interrupted.store(true, ordering: .releasing) }
 
     /// Creates a connection that is also lost when `outer` is.
     package init(within outer: RequesterConnection? = nil) { self.outer = outer }
