@@ -59,6 +59,21 @@ struct MountHolderTests {
         }
     }
 
+    @Test(arguments: [true, false]) func `a mount gets a new replica when a holder is lost`(isWriter: Bool) async throws
+    {
+        try await Mounts.with(3, change: { $0.mounts.replicaDelay = .zero }) { cluster in
+            try await Mounts.run("echo kept > f", at: 0, cluster)
+            let key = try #require(cluster.nodes[0].mounts.table.branches.first).id.key
+            try await TestCluster.wait("a replica is known") {
+                cluster.nodes.allSatisfy { $0.mounts.holders(of: key).count == 2 }
+            }
+            let other = try #require(cluster.nodes.firstIndex { $0.mounts.table.branches.isEmpty })
+            let third = cluster.nodes[other]
+            await cluster.nodes[isWriter ? 0 : 3 - other].stop(leaving: true)
+            try await TestCluster.wait("the third node has a replica") { !third.mounts.table.branches.isEmpty }
+        }
+    }
+
     @Test func `a step gets the replica of a frozen node's branch`() async throws {
         try await Mounts.with(4, change: { $0.mounts.replicaDelay = .zero }) { cluster in
             try await Mounts.run("echo kept > f", at: 0, cluster)

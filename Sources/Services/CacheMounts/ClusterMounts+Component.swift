@@ -37,6 +37,14 @@ extension ClusterMounts: NodeComponent {
         }
     }
 
+    /// Replaces the replicas that the peer had.
+    package func nodeLost(_ peer: PeerID, hasLeft: Bool) async {
+        for key in Set(table.branches.map(\.id.key)).sorted()
+        where holders(of: key).contains(where: { $0.key.node == peer }) {
+            handle(.holderLost(key: key))
+        }
+    }
+
     package var stateUsage: [StateLimit: Int] {
         [.cacheMountHolders: holders.table.entries.count]
     }

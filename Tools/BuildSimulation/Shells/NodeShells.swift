@@ -197,8 +197,9 @@ final class NodeShells: @unchecked Sendable {
         let hasLeft = node.cluster[peer].drain != nil
         let change = MemberChange(kind: .died, member: dialer.member(node.cluster[peer].info))
         mapJobs.start { [maps] in await maps.memberChanged(change) }
-        jobs.start { [claimServer, solver] in
+        jobs.start { [claimServer, solver, mounts] in
             await claimServer.nodeLost(peer, hasLeft: hasLeft)
+            await mounts?.nodeLost(peer, hasLeft: hasLeft)
             await solver.nodeLost(peer, hasLeft: hasLeft)
         }
     }

@@ -34,6 +34,8 @@ struct BranchTable: Sendable {
         case snapshotFetched(MountName, MountSnapshot)
         /// The file system was synced after the directory had reached this state.
         case synced(BranchID, head: RecentValues.Entry?)
+        /// Another holder of this mount is gone, and may have had the only other copy.
+        case holderLost(key: Digest)
         case timer(BranchID, Timer)
         /// Garbage collection or `prune` removes the branch, unless it is in use.
         case evicted(BranchID)
@@ -149,6 +151,11 @@ struct BranchTable: Sendable {
             guard let branch = self[id], !branch.hasWriters, branch.phase != .restoring, branch.history.head == head
             else { return }
             update(id) { $0.record.isSynced = true }
+        case .holderLost(let key):
+            let saved: [Branch] = branches.filter { $0.id.key == key && $0.record.snapshot != nil }
+            guard let newest = saved.max(by: { $0.history.time < $1.history.time }) else { return }
+            update(newest.id) { $0.isOffered = false }
+            effects.append(.wake(newest.id, .settle, after: settings.replicaDelay))
         case .timer(let id, let timer): fired(timer, of: id, at: now)
         case .evicted(let id): if self[id]?.isUnused == true { remove(id) }
         }
