@@ -63,6 +63,15 @@ import Testing
         #expect(try run.run(#require(BuildScript(script))).violations == [])
     }
 
+    @Test func `a step that ends because another node has its result leaves no files to later steps`() throws {
+        var run = BuildRun(seed: 1_026, nodes: 4)
+        run.cacheMounts = BuildRun.CacheMounts(.private, hasBucket: true)
+        let script =
+            "build:0/shop build:1/shop build:2/shop build:3/blog no-cache:4@66 rebuild:4/shop/pr rebuild:2/shop/pr "
+            + "reset:3@44 refuse:3@30 refuse:1@4 drain:0@76"
+        #expect(try run.run(#require(BuildScript(script))).violations == [])
+    }
+
     /// The first build keeps its branch from before the reset, and the last one shares a step with it.
     @Test func `a writer runs again on a branch that the build which missed its writes can use`() throws {
         let script =

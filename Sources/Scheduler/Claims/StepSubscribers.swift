@@ -19,8 +19,8 @@ package struct StepSubscribers: Sendable {
     private var hasStarted = false
     private var isSuperseded = false
     private var isStopped = false
-    /// Whether the step is being stopped although its last subscriber has not cancelled it.
-    package private(set) var isInterrupted: Bool = false
+    /// Whether the cluster is the cause if the step is cancelled: always, unless its last client has cancelled it.
+    package private(set) var isInterrupted: Bool = true
 
     package init() {}
 

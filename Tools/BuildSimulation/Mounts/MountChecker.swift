@@ -87,8 +87,8 @@ final class MountChecker {
             if isFaultless, !haveOverlapped, use.sharing != .private, earlier.contains(where: lacks) {
                 cluster.checker.violate("latest: build \(step.build) lacks the writes of an earlier build in \(use.id)")
             }
-            let ownStarts: [Int] = abortedRuns.filter { runs[$0].build == step.build && runs[$0].key == step.key }
-            if ownStarts.contains(where: { content.contains(.began($0)) }) {
+            // No step fails here and no client cancels, so the cluster has caused each abort.
+            if abortedRuns.contains(where: { content.contains(.began($0)) }) {
                 cluster.checker.violate("repeat: build \(step.build) finds the files of an aborted start in \(use.id)")
             }
             let isExclusive = use.sharing != .shared

@@ -164,7 +164,8 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
             let output: LayerChain
             do { output = try await execute(run, share) } catch {
                 cluster.mounts.aborted(number)
-                lease.abort(error)
+                let full: OperationError = .diskFull(arguments: [], code: nil, path: "", bytesFree: 0)
+                lease.abort(error as? VertexFailure == SimulatedStore.diskFull ? full : error)
                 throw error
             }
             if let layer = output.layers.last { cluster.mounts.made(layer, by: number) }

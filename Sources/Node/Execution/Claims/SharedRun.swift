@@ -51,8 +51,8 @@ final class SharedRun: Sendable {
         self.orphaned = orphaned
     }
 
-    /// See `StepSubscribers.isInterrupted`.
-    var isInterrupted: Bool { state.withLock(\.subscribers.isInterrupted) }
+    /// See `StepSubscribers.isInterrupted`; a step that still runs when it has an outcome got that from another node.
+    var isInterrupted: Bool { outcome.outcome != nil || state.withLock(\.subscribers.isInterrupted) }
 
     /// The combined client sessions of all followers.
     var session: SharedSession {
