@@ -256,7 +256,7 @@ let package = Package(
                 "Admission", "Cluster", "ClusterModel", "DashboardAssets", "DashboardModel", "Gossip", "HTTP",
                 "HTTPServing", "Interfaces", "OCI", "Tasks", protobuf,
             ]),
-        target("DashboardModel", in: "Sources/Services", ["ClusterModel", "Interfaces", "OCI"]),
+        target("DashboardModel", in: "Sources/Services", ["ClusterModel", "Interfaces", "LLB", "OCI"]),
         target(
             "History", in: "Sources/Services",
             [

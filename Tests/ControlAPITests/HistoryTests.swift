@@ -221,6 +221,23 @@ struct HistoryTests {
         #expect(throws: FilterError.self) { try HistoryFilter([expression], now: 0) }
     }
 
+    @Test(arguments: ["https://host/r.git", "https://u:marker@host/r.git"])
+    func `a recorded error has neither the failed operation nor a URL's credentials`(url: String) throws {
+        let operation = Data(url.utf8).base64EncodedString()
+        let details = [
+            ErrorStatus.solveType: #"{"op":{"exec":{"meta":{"env":["TOKEN=marker"]}}}}"#,
+            ErrorStatus.sourceType: #"{"info":{"filename":"Dockerfile","definition":{"def":["\#(operation)"]}}}"#,
+        ]
+        var returned = ReturnedError(status: .with { $0.message = "cannot read " + url })
+        for (type, json) in details {
+            returned.status.details.append(.with { ($0.typeURL, $0.value) = (type, Data(json.utf8)) })
+        }
+        let status = RecordedError.status(of: returned)
+        let text = status.message + status.details.map { String(decoding: $0.value, as: UTF8.self) }.joined()
+        #expect(!text.contains("marker") && text.contains("Dockerfile") && text.contains("host/r.git"))
+        #expect(text.contains("definition") == !url.contains("marker"))
+    }
+
     @Test func `an image digest is not mistaken for a host with credentials`() {
         let image = "oci-layout://layouts@\(Digest.of([1]))"
         #expect(SecretRedaction.redactingSecrets(["context:base": image]) == ["context:base": image])

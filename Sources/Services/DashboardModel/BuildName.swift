@@ -1,4 +1,5 @@
 package import Interfaces
+internal import LLB
 
 /// Names a build as `docker buildx history ls` does: after its context, with the target in parentheses.
 ///
@@ -31,6 +32,6 @@ package enum BuildName {
             value("build-arg:BUILDKIT_BUILD_NAME"), withTarget, context, value("vcs:source"), value("input:context"),
         ]
         let name = candidates.compactMap(\.self).first ?? image
-        return String(SecretRedaction.redactingCredentials(name).prefix(charactersMax))
+        return String(URLCredentials.masked(in: name).prefix(charactersMax))
     }
 }

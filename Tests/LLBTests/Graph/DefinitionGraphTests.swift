@@ -60,6 +60,10 @@ import Testing
             graph.target?.vertex.description
                 == "sha256:878f98e6da8087129cc091f9a9cee25767bb88b6eb0e4555f70bec8cadd88735")
         #expect(graph.vertices[0].name == "docker-image://127.0.0.1:5961/busybox:latest")
+        let named = Vertex(
+            digest: graph.vertices[0].digest, bytes: [], operation: Pb_Op(), inputs: [],
+            metadata: .with { $0.description_p["llb.customname"] = "ADD https://u:marker@host/a /" })
+        #expect(named.name == "ADD https://xxxxx@host/a /")
     }
 
     @Test func `a definition with a single op is rejected`() {

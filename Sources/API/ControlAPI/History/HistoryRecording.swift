@@ -270,41 +270,6 @@ final class HistoryRecording: Sendable {
     }
 }
 
-/// A build's error as its record stores it: all details, and the source locations as a stack trace, which clients print
-/// for debugging.
-enum RecordedError {
-    static let mediaType = "application/vnd.googleapis.google.rpc.status+proto"
-    private static let stackType = "github.com/moby/buildkit/stack.Stack+json"
-
-    // swift-format-ignore: AlwaysUseLowerCamelCase
-    private struct Frame: Encodable {
-        var Name: String
-        var File: String
-        var Line: Int32
-    }
-
-    private struct Stack: Encodable {
-        var frames: [Frame]
-        var cmdline = ["peerbuild"]
-    }
-
-    static func status(of error: any Error) -> Google_Rpc_Status {
-        var status = ErrorStatus.status(of: error)
-        guard let error = error as? BuildError else { return status }
-        let name = error.step?.description["llb.customname"] ?? error.vertex?.description ?? "build"
-        let frames = error.sources.map {
-            Frame(Name: name, File: $0.info.filename, Line: $0.ranges.first?.start.line ?? 0)
-        }
-        guard !frames.isEmpty, let stack = try? JSONEncoder().encode(Stack(frames: frames)) else { return status }
-        status.details.append(
-            .with {
-                $0.typeURL = stackType
-                $0.value = stack
-            })
-        return status
-    }
-}
-
 /// Counts a build's steps by outcome.
 struct StepCounts {
     private struct Step {

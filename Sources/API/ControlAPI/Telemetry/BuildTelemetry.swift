@@ -3,6 +3,7 @@ internal import ClusterModel
 internal import GRPCCore
 internal import GRPCTransport
 internal import Interfaces
+internal import LLB
 internal import Logging
 internal import OCI
 internal import Protos
@@ -134,7 +135,7 @@ struct BuildTelemetry: Sendable {
         }
         var fields = ["nodes": counts.sorted { $0.key < $1.key }.map { "\($0.key):\($0.value)" }.joined(separator: ",")]
         guard let failed else { return fields }
-        fields["step"] = SecretRedaction.redactingCredentials(failed.name)
+        fields["step"] = URLCredentials.masked(in: failed.name)
         fields["node"] = report.vertices.first { $0.digest == failed.digest.description }?.node
         return fields
     }
@@ -157,7 +158,7 @@ struct BuildTelemetry: Sendable {
     private static func fields(of request: Request) -> [String: String] {
         var fields: [String: String] = [:]
         for (option, name) in shownOptions {
-            fields[name] = request.frontendAttrs[option].map(SecretRedaction.redactingCredentials)
+            fields[name] = request.frontendAttrs[option].map(URLCredentials.masked)
         }
         if !request.frontend.isEmpty { fields["frontend"] = request.frontend }
         let outputs = request.exporters.map { exporter in
@@ -171,7 +172,7 @@ struct BuildTelemetry: Sendable {
         var fields = ["seconds": "\((duration / .milliseconds(1)).rounded() / 1_000)"]
         fields["steps"] = steps.map { "\($0.total)" }
         fields["cached"] = steps.map { "\($0.cached)" }
-        fields["error"] = failure.map { SecretRedaction.redactingCredentials($0.message) }
+        fields["error"] = failure.map { URLCredentials.masked(in: $0.message) }
         return fields
     }
 }

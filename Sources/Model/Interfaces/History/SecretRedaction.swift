@@ -1,12 +1,12 @@
 internal import Foundation
-internal import OCI
+internal import LLB
 
 /// Removes passwords and tokens from a build's options.
 ///
 /// History records outlive their builds, and every client can read them.
 package enum SecretRedaction {
     /// Replaces a secret.
-    package static let mask = "xxxxx"
+    package static let mask: String = URLCredentials.mask
     private static let secretWords = ["secret", "token", "passw", "credential", "access_key", "accesskey"]
 
     package static func redactingSecrets(_ attributes: [String: String]) -> [String: String] {
@@ -17,9 +17,9 @@ package enum SecretRedaction {
             } else if name == "cache-imports" || name == "cache-from" {
                 kept[name] = cacheOptions(value)
             } else if name.lowercased().hasSuffix("_proxy"), !value.contains("://") {
-                kept[name] = String(redactingCredentials("://" + value).dropFirst("://".count))
+                kept[name] = String(URLCredentials.masked(in: "://" + value).dropFirst("://".count))
             } else {
-                kept[name] = redactingCredentials(value)
+                kept[name] = URLCredentials.masked(in: value)
             }
         }
         return kept
@@ -28,30 +28,6 @@ package enum SecretRedaction {
     package static func isSecret(_ name: String) -> Bool {
         let name = name.lowercased()
         return secretWords.contains { name.contains($0) }
-    }
-
-    /// Masks the user information of URLs, because tokens appear as user names and as passwords.
-    ///
-    /// `ssh://git@host` is kept: without a password, the name is no secret.
-    package static func redactingCredentials(_ text: String) -> String {
-        guard text.contains("://"), text.contains("@") else { return text }
-        var result = ""
-        var rest = text[...]
-        while let start = rest.range(of: "://") {
-            let isSSH = rest[..<start.lowerBound].suffix(3).lowercased() == "ssh"
-            result += rest[..<start.upperBound]
-            rest = rest[start.upperBound...]
-            let authority = rest.prefix { !"/?# \t\n\"',".contains($0) }
-            // In an image reference, `@` is followed by a digest and not by a host.
-            guard let at = authority.lastIndex(of: "@"),
-                Digest(String(authority[authority.index(after: at)...])) == nil
-            else { continue }
-            let user = authority[..<at]
-            let isPlainName = isSSH && !user.contains(":")
-            result += isPlainName ? String(user) : mask
-            rest = rest[at...]
-        }
-        return result + rest
     }
 
     private struct CacheSource: Codable {
@@ -67,7 +43,7 @@ package enum SecretRedaction {
     /// Redacts the attributes in a JSON list of caches; other text is treated as plain references.
     private static func cacheOptions(_ text: String) -> String {
         guard var sources = try? JSONDecoder().decode([CacheSource].self, from: Data(text.utf8)) else {
-            return redactingCredentials(text)
+            return URLCredentials.masked(in: text)
         }
         for index in sources.indices { sources[index].attributes = sources[index].attributes.map(redactingSecrets) }
         let encoder = JSONEncoder()

@@ -19,7 +19,7 @@ package struct Vertex: Sendable {
 
     /// The name that clients display: the custom name, or else one derived from the op.
     package var name: String {
-        metadata.description_p["llb.customname"] ?? Self.derivedName(of: operation)
+        URLCredentials.masked(in: metadata.description_p["llb.customname"] ?? Self.derivedName(of: operation))
     }
 
     /// Returns the name of an op without a custom name, in the forms that BuildKit's clients expect.

@@ -75,7 +75,7 @@ struct InputRecording: Sendable {
             }
             let operation = CacheKeyDerivation.definitionKey(of: vertex, inputs: []).digest
             var step = StepRecord(vertex, operation: operation, inputs: taken) { text in
-                secrets.reduce(SecretRedaction.redactingCredentials(text)) {
+                secrets.reduce(URLCredentials.masked(in: text)) {
                     $0.replacingOccurrences(of: $1, with: SecretRedaction.mask)
                 }
             }
