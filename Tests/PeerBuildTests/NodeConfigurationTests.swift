@@ -270,6 +270,18 @@ internal import Worker
         )
     }
 
+    @Test func `a mirror's password is dropped with a warning, and a mistyped mirror is refused`() throws {
+        func load(_ mirror: String) throws -> LoadedConfiguration {
+            try LoadedConfiguration(toml: "registry.'docker.io'.mirrors = ['\(mirror)']")
+        }
+        let loaded = try load("https://u:marker@m.example/a")
+        #expect(EffectiveSettings.text(loaded).contains(#"mirrors = ["https://m.example/a"]"#))
+        #expect(loaded.warnings.count == 1 && !loaded.warnings[0].contains("marker"))
+        for mirror in ["http:/m.example", "https//m.example", "m.example/a?b", "m.example:x", "ftp://m.example"] {
+            #expect(throws: (any Error).self, "\(mirror)") { try load(mirror) }
+        }
+    }
+
     @Test func `the output of --check-config is a configuration file with the same settings`() throws {
         let loaded = try LoadedConfiguration(
             toml: """

@@ -35,7 +35,7 @@ package enum RemoteCacheError: Error, Sendable, Hashable, CustomStringConvertibl
         case .malformed(let reason, let backend): "\(backend) has no usable cache: \(reason)"
         case .missingDescriptor(let digest, let reason): "missing blob \(digest): \(reason)"
         case .httpStatus(let status, let message, let backend):
-            "\(backend) returned status \(status)\(message.isEmpty ? "" : ": " + message); check its name and the permissions"
+            "\(backend) returned status \(status)\(message.isEmpty ? "" : ": " + message); check its name, the credentials and their permissions"
         case .refused(let reason, let backend): "\(backend) refused a write: \(reason)"
         case .unreachable(let reason, let backend): "cannot reach \(backend): \(reason)"
         case .noSession: "local cache exporter/importer requires session"

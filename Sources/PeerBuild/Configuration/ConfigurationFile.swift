@@ -141,6 +141,11 @@ struct ConfigurationFile {
                 registry.keyPairs.append(.init(key: keyFile, certificate: certificate))
             }
         }
+        if registry.mirrors.contains(where: { $0.contains("@") }) {
+            values.warnings.append(
+                "\(origin(key)): a mirror's user and password are ignored; run `docker login` for it")
+            registry.mirrors = registry.mirrors.map { $0.replacing(/^(\w+:\/\/)?[^\/]*@/) { $0.1 ?? "" } }
+        }
         values.registries[key[1]] = registry
         if let host = Self.host(meantBy: key[1]), host != key[1] {
             values.warnings.append("\(origin(key)) is the host of no image; did you mean [registry.\"\(host)\"]?")

@@ -106,8 +106,14 @@ struct GitCLI: Sendable {
     @discardableResult
     func run(_ arguments: [String], in directory: String, _ work: Work) async throws -> [UInt8] {
         guard access(Self.path, X_OK) == 0 else { throw GitError.programMissing(Self.path, package: "git") }
-        if logsCommands { onOutput(ArraySlice((["+ git"] + arguments).joined(separator: " ").utf8) + [10]) }
-        return try await runTool([Self.path] + arguments, in: directory, work)
+        let line: String = logsCommands ? (["+ git"] + arguments).joined(separator: " ") + "\n" : ""
+        if logsCommands { onOutput(ArraySlice(line.utf8)) }
+        do {
+            return try await runTool([Self.path] + arguments, in: directory, work)
+        } catch GitError.failed(let action, let remote, let stderr) {
+            // The lookup of a ref has no log.
+            throw GitError.failed(action: action, remote: remote, stderr: line + stderr)
+        }
     }
 
     /// Runs another program with the same environment and timeouts; `command` starts with its path.

@@ -226,12 +226,16 @@ package final class Repository: Sendable {
         _ body: @Sendable (RequestTarget) async throws -> Result
     ) async throws -> Result {
         var mirrorErrors: [RegistryError] = []
+        var lacking: [String] = []
         for endpoint in pullEndpoints.dropLast() {
             do {
                 return try await body(pullTarget(endpoint, subject: subject))
             } catch let error as RegistryError {
                 logger.debug("mirror skipped", metadata: ["mirror": "\(endpoint.host)", "error": "\(error)"])
-                guard error.kind != .notFound else { continue }
+                guard error.kind != .notFound else {
+                    lacking.append(endpoint.host + " does not have it")
+                    continue
+                }
                 mirrorErrors.append(error)
                 if mirrorWarnings.isDue(for: endpoint.host, at: .now) {
                     logger.warning(
@@ -245,7 +249,7 @@ package final class Repository: Sendable {
                 try await body(pullTarget(pushEndpoint, subject: subject))
             }
         } catch var error as RegistryError {
-            error.mirrorErrors = mirrorErrors.map(\.reason)
+            error.mirrorErrors = mirrorErrors.map(\.reason) + (error.kind == .notFound ? [] : lacking)
             throw error
         }
     }

@@ -66,7 +66,7 @@ struct FrontendImage: Sendable {
             if (try? Reference(parsing: name))?.name == "docker.io/docker/dockerfile" {
                 failure.message +=
                     "; to use only the built-in frontend, pass --build-arg BUILDKIT_SYNTAX=docker/dockerfile:"
-                    + DockerfileBuild.version
+                    + DockerfileBuild.version + ", or that tag with -labs"
             }
             throw failure
         }

@@ -419,7 +419,10 @@ package struct NodeConfiguration: Sendable {
             \.mirrors,
             .list(
                 .string("string", "one HOST[:PORT][/PATH]") {
-                    !$0.contains(",") && HTTPAddress($0, defaultScheme: "https")?.isHTTP == true
+                    guard let address = HTTPAddress($0, defaultScheme: "https") else { return false }
+                    // A mistyped scheme would become the host.
+                    return address.isHTTP && !["http", "https"].contains(address.host)
+                        && !$0.contains { ",?#".contains($0) }
                 }), .file,
             key: "mirrors",
             help: "Mirrors to pull from before the registry itself, as HOST[:PORT][/PATH]"),
