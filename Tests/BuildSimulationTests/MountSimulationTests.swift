@@ -72,6 +72,23 @@ import Testing
         #expect(try run.run(#require(BuildScript(script))).violations == [])
     }
 
+    @Test func `a build that fails through its nodes leaves no files to later steps`() throws {
+        var run = BuildRun(seed: 3_079, nodes: 4)
+        run.cacheMounts = BuildRun.CacheMounts(.shared, hasBucket: true)
+        let script =
+            "build:0/shop build:1/shop build:2/shop rebuild:2/shop rebuild:3/shop drain:3@27 refuse:2@70 split:1@55"
+        #expect(try run.run(#require(BuildScript(script))).violations == [])
+    }
+
+    @Test func `a step that its last follower leaves during a partition leaves no files to later steps`() throws {
+        var run = BuildRun(seed: 3_127, nodes: 4)
+        run.cacheMounts = BuildRun.CacheMounts(.locked, hasBucket: true)
+        let script =
+            "build:0/blog build:1/shop/pr build:2/shop/pr build:3 build:4/shop no-cache:1/shop@50 rebuild:1/shop/pr "
+            + "rebuild:2/blog join:2@67 split:0@44"
+        #expect(try run.run(#require(BuildScript(script))).violations == [])
+    }
+
     /// The first build keeps its branch from before the reset, and the last one shares a step with it.
     @Test func `a writer runs again on a branch that the build which missed its writes can use`() throws {
         let script =

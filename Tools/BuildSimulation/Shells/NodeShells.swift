@@ -151,7 +151,7 @@ final class NodeShells: @unchecked Sendable {
             }
             let hasEnded = node.finish(build.id, with: result)
             try? await clock.sleep(for: Self.exportDelay)
-            await solver.end(build.id)
+            await solver.end(build.id, hasSucceeded: (try? result.get()) != nil)
             if let mounts, let bucket = node.cluster.mounts.bucket {
                 await bucket.upload(from: mounts, layers: disk, isDrain: true)
             }

@@ -466,7 +466,7 @@ final class Build: BuildHandle {
         }
         // A task of its own, because the end of the build's calls may cancel the caller.
         let error = await Task {
-            let error = await node.solver.end(id) { [self] in
+            let error = await node.solver.end(id, hasSucceeded: failure == nil) { [self] in
                 // Ends the exports and the client's remaining calls.
                 stopReason.fail(CancellationError())
                 progress.closeOpenVertices()

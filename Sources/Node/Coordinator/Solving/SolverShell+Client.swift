@@ -42,6 +42,8 @@ extension SolverShell {
         var traits = ClientTraits()
         /// Tells steps that the build has migrated to another coordinator.
         var link: RequesterConnection?
+        /// Whether the build has failed because no node could run a step.
+        var hasFailedThroughNodes: Bool = false
         /// Replicates the results that are built on this node, so that they outlive it.
         var checkpoints: CheckpointReplicator?
         /// The generation of all results that the build refreshes, so that one of two concurrent builds wins throughout.

@@ -134,6 +134,10 @@ extension SolverShell {
                 metadata: ["step": "\(vertex.name)", "node": "\(refusal.name)", "error": "\(refusal.failure)"])
         default: break
         }
+        switch outcome {
+        case .refused, .unplaceable: refused.insert(id)
+        default: refused.remove(id)
+        }
         handle(outcome)
         // A revocation may have arrived before the result.
         if case .finished = outcome,

@@ -40,6 +40,8 @@ package actor SolverShell: NodeComponent, ResultUser {
     var starts: [VertexID: StepStarts] = [:]
     /// Tells the latest run of each live vertex why it is cancelled.
     var links: [VertexID: RequesterConnection] = [:]
+    /// The live vertices whose latest run has found no working node.
+    var refused: Set<VertexID> = []
     /// The invalidations of refreshed steps, which are published together when a build with such steps ends.
     var unpublished: [Invalidation] = []
     /// The origins of the live sources that are saved images.
@@ -107,7 +109,12 @@ package actor SolverShell: NodeComponent, ResultUser {
     ///
     /// `onStop` is called once the build's steps are cancelled, before any wait for other nodes.
     @discardableResult
-    package func end(_ build: BuildID, onStop: @Sendable () -> Void = {}) async -> BuildError? {
+    package func end(
+        _ build: BuildID, hasSucceeded: Bool = false, onStop: @Sendable () -> Void = {}
+    ) async -> BuildError? {
+        if !hasSucceeded, clients[build]?.hasFailedThroughNodes == false {
+            for (id, link) in links where solver.builds(of: id) == [build] { link.markCancelled() }
+        }
         let hasExpired = expiredKeys.removeValue(forKey: build) != nil
         let hasRefreshed = hasExpired || clients[build]?.refreshes == true
         let (holders, reference) = (leaseHolders(of: build), clients[build]?.identity.id)
@@ -124,6 +131,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         imageOrigins = imageOrigins.filter { solver.vertex($0.key) != nil }
         starts = starts.filter { solver.vertex($0.key) != nil }
         links = links.filter { solver.vertex($0.key) != nil }
+        refused = refused.filter { solver.vertex($0) != nil }
         offers = offers.filter { solver.vertex($0.key) != nil }
         pinnedIdentifiers = pinnedIdentifiers.filter { solver.vertex($0.key) != nil }
         remoteSources = remoteSources.filter { solver.vertex($0.key) != nil }
@@ -261,9 +269,7 @@ package actor SolverShell: NodeComponent, ResultUser {
                 guard (try? await clock.sleep(for: .seconds(seconds))) != nil else { return }
                 await self.handle(.overdue(id))
             }
-        case .cancel(let id):
-            if solver.vertex(id) != nil { links[id]?.markInterrupted() }
-            jobs.cancel(jobName(of: id))
+        case .cancel(let id): jobs.cancel(jobName(of: id))
         case .alias(let alias, let record):
             guard record.result.holders.contains(.node(dialer.selfID)) else { break }
             jobs.start(for: .current) { [records, logger] in
@@ -290,6 +296,7 @@ package actor SolverShell: NodeComponent, ResultUser {
                 for waiter in waiting[build]?.removeValue(forKey: request) ?? [] { waiter.resume(returning: tree) }
             }
         case .buildFailed(let build, let id, let failure):
+            if refused.contains(id) { clients[build]?.hasFailedThroughNodes = true }
             failRequests(of: build, with: SolveFailure(vertex: id.digest, failure: failure))
         }
     }

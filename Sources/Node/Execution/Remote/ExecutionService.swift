@@ -128,9 +128,10 @@ package struct ExecutionService: NodeComponent {
             }
             group.addTask {
                 // An end or reset of the stream cancels the request; a message means that no client is the cause.
-                if let message = try await link.detectingLoss({ try await stream.receive() }) {
-                    if message == RequesterConnection.interruption { link.markInterrupted() } else { link.markLost() }
-                }
+                var message: [UInt8]?
+                defer { if message == nil, !Task.isCancelled { link.markCancelled() } }
+                message = try await link.detectingLoss { try await stream.receive() }
+                if let message, message != RequesterConnection.interruption { link.markLost() }
                 throw CancellationError()
             }
             group.addTask { throw try await executor.evictions.next() }

@@ -66,7 +66,13 @@ package final class RemoteExecution: NodeComponent {
         }
         let stream = try await dialer.open(.execute, to: peer)
         return try await withTaskCancellationHandler {
-            defer { if let link, link.isInterrupted { leave(stream, isLost: link.isLost) } else { end(stream) } }
+            defer {
+                if let link, link.isLost || Task.isCancelled && link.isInterrupted {
+                    leave(stream, isLost: link.isLost)
+                } else {
+                    end(stream)
+                }
+            }
             try await stream.send(request)
             while true {
                 let message = try await stream.receive(Peerbuild_Peer_V1_ExecuteEvent.self)
@@ -182,20 +188,22 @@ package final class RemoteExecution: NodeComponent {
 /// A build that fails over to another coordinator counts as disconnected too.
 package final class RequesterConnection: Sendable {
     private let lost = Atomic(false)
-    private let interrupted: Atomic<Bool> = Atomic(false)
+    private let cancelled: Atomic<Bool> = Atomic(false)
     private let outer: RequesterConnection?
-    /// The message by which a requester reports `markInterrupted`; any other one reports `markLost`.
+    /// The message by which a requester stops a step for the cluster's reasons; any other one reports `markLost`.
     static let interruption: [UInt8] = [2]
 
     package var isLost: Bool { lost.load(ordering: .acquiring) || outer?.isLost == true }
 
-    /// Whether the cluster, and not a client, has made the requester leave.
-    var isInterrupted: Bool { isLost || interrupted.load(ordering: .acquiring) || outer?.isInterrupted == true }
+    /// Whether the cluster is the cause if the requester leaves; it is, unless `markCancelled` says otherwise.
+    var isInterrupted: Bool { isLost || !isCancelled }
 
-    /// Records that the requester stops the step although a build still needs its vertex.
-    package func markInterrupted() { interrupted.store(true, ordering: .releasing) }
+    private var isCancelled: Bool { cancelled.load(ordering: .acquiring) || outer?.isCancelled == true }
 
-    /// Creates a connection that is also lost when `outer` is.
+    /// Records that the requester leaves because its build was cancelled, or has failed through its own work.
+    package func markCancelled() { cancelled.store(true, ordering: .releasing) }
+
+    /// Creates a connection that is also lost or cancelled when `outer` is.
     package init(within outer: RequesterConnection? = nil) { self.outer = outer }
 
     /// Records that the requester is leaving, and that its build may fail over to another node.
