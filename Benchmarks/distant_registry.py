@@ -18,6 +18,7 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from typing import cast
 
 from daemon import SCRIPTS, run
 from images import REGISTRY, start, start_registry
@@ -59,7 +60,7 @@ http {{
 
 def link_bytes() -> int:
     counters = json.loads(run("ip", "-json", "-statistics", "link", "show", "home").stdout)[0]["stats64"]
-    return counters["rx"]["bytes"] + counters["tx"]["bytes"]
+    return int(counters["rx"]["bytes"] + counters["tx"]["bytes"])
 
 
 class Bench:
@@ -71,19 +72,20 @@ class Bench:
         self.context.mkdir()
         link = Link(work, stack)
         link.shape(10_000, options.milliseconds)
-        for enter in link.enter.values():
+        self.enter = cast(dict[str, list[str]], link.enter)
+        for enter in self.enter.values():
             # The usual first buffer holds only two of this link's packets, and the window would take seconds to grow.
             run(*enter, "sysctl", "net.ipv4.tcp_rmem=4096 8388608 33554432")
-        self.start_servers(stack, link)
+        self.start_servers(stack)
         os.environ.update(SSL_CERT_FILE=f"{work}/tls/ca.crt", DOCKER_CONFIG=f"{work}/config", BUILDX_CONFIG=f"{work}/buildx")
         commands = [[os.environ["PEERBUILD_BINARY"], "node", "--drain-timeout", "0s"], shlex.split(options.buildkitd)]
         for side, command in zip(SIDES, commands):
             address = f"unix://{work}/{side}.sock"
             run(options.buildx, "create", "--name", side, "--driver", "remote", address)
-            start(stack, work / f"{side}.log", [*link.enter["peer"], *command, "--root", work / side, "--addr", address],
+            start(stack, work / f"{side}.log", [*self.enter["peer"], *command, "--root", work / side, "--addr", address],
                   options.buildx, "--builder", side, "du")
 
-    def start_servers(self, stack: contextlib.ExitStack, link: Link) -> None:
+    def start_servers(self, stack: contextlib.ExitStack) -> None:
         work = self.work
         start_registry(stack, work)
         run(SCRIPTS.parent / "examples/deploy/make-certificates", work / "tls", *PROXIES.values())
@@ -92,10 +94,10 @@ class Bench:
             run("ip", "address", "add", address, "dev", "home")
             file = work / f"{address}.conf"
             text, command = (HAPROXY, ["haproxy", "-db", "-f"]) if name == "HAProxy" else (
-                NGINX, ["nginx", "-e", "stderr", "-p", work, "-c"])
+                NGINX, ["nginx", "-e", "stderr", "-p", str(work), "-c"])
             file.write_text(text.format(
                 address=address, work=work, registry=REGISTRY, buffering="off" if "without" in name else "on"))
-            probe = [*link.enter["peer"], "curl", "-fsS", "--cacert", work / "tls/ca.crt", f"https://{address}/v2/"]
+            probe = [*self.enter["peer"], "curl", "-fsS", "--cacert", work / "tls/ca.crt", f"https://{address}/v2/"]
             start(stack, work / f"{name}.log", [*command, file], *probe)
             if run(*probe, "-o", os.devnull, "-w", "%{http_version}").stdout != "2":
                 sys.exit(f"bench: {name} does not offer HTTP/2")
@@ -168,7 +170,7 @@ def main() -> int:
         bench = Bench(options, Path(work), stack)
         for number in range(options.rounds):
             bench.round(SIDES[::-1] if number % 2 else SIDES)
-        return 0 if bench.report() else 1
+    return 0 if bench.report() else 1
 
 
 if __name__ == "__main__":
