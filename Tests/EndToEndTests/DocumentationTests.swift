@@ -125,7 +125,6 @@ extension EndToEnd {
         var pages: [String: MarkdownPage] = [:]
         var broken: [String] = []
         for file in try repositoryFiles() {
-            if file.hasPrefix("findings/") { continue }  // These describe other projects.
             guard let text = try? String(contentsOfFile: repository + "/" + file, encoding: .utf8) else { continue }
             // The first alternative consumes URLs, which name pages of other projects.
             for match in captures(#"https?://\S+|\b(docs/[\w/.-]+\.md(?:#[\w-]+)?)"#, in: text) {
