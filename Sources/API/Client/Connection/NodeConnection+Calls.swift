@@ -45,8 +45,12 @@ extension NodeConnection {
         }) {
             return "the node requires a valid client certificate from its own CA; check --tlscert and --tlskey"
         }
-        return "check that this is a node's --addr, not its --bind, and whether it needs --tlscacert or --context"
+        return portRemedy
     }
+
+    /// The advice for a TCP port that accepts a connection and closes it.
+    static let portRemedy: String =
+        "check that this is a node's --addr, not its --bind, and whether it needs --tlscacert or --context"
 
     // MARK: Builds
 

@@ -68,7 +68,9 @@ package struct NodeConnection: Sendable {
             }
         } catch let error as RuntimeError where error.code == .clientIsStopped {
             // grpc-swift 2.4 fails running calls with `unavailable`, and later calls with this error of another type.
-            throw UnreachableError(endedAt: address)
+            var error: UnreachableError = UnreachableError(endedAt: address)
+            if case .tcp = address { error.remedy = Self.portRemedy }
+            throw error
         }
     }
 
