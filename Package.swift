@@ -91,8 +91,8 @@ let package = Package(
         library("CNGHTTP2", "libnghttp2", apt: "libnghttp2-dev"),
         library("CMicroHTTPD", "libmicrohttpd", apt: "libmicrohttpd-dev"),
         library("CJose", "jose", apt: "libjose-dev"),
-        library("CExpat", "expat", apt: "libexpat1-dev"),
         library("CYAML", "yaml-0.1", apt: "libyaml-dev"),
+        .systemLibrary(name: "CExpat", path: "Sources/System/Libraries/CExpat"),
         .target(name: "CCommit", path: "Sources/System/CCommit"),
         .target(
             name: "CCompatibility", path: "Sources/System/CCompatibility",

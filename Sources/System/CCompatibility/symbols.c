@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/random.h>
 
 // Weak, because some builds of the runtime have their own definition.
 #define LOCAL __attribute__((weak, visibility("hidden")))
@@ -22,6 +23,12 @@ float first_hypotf(float, float);
 __asm__(".symver first_hypot, hypot@" FIRST_GLIBC "\n.symver first_hypotf, hypotf@" FIRST_GLIBC);
 LOCAL double hypot(double x, double y) { return first_hypot(x, y); }
 LOCAL float hypotf(float x, float y) { return first_hypotf(x, y); }
+
+// New in glibc 2.36. Expat seeds its hash tables with it.
+LOCAL void arc4random_buf(void *bytes, size_t count) {
+    for (size_t done = 0; done < count; done += 256)
+        if (getentropy((char *)bytes + done, count - done < 256 ? count - done : 256) != 0) abort();
+}
 
 // std::condition_variable::wait. The version of GCC 12 only adds support for pthread_cancel, which nothing here calls.
 #define WAIT "_ZNSt18condition_variable4waitERSt11unique_lockISt5mutexE"
