@@ -6,7 +6,7 @@ import Solver
 import Testing
 
 @Suite struct LazyResultTests {
-    private static let base = "docker-image://base@1"
+    private static let base = "docker-image://base:1"
     private static let seeds = UInt64(0)..<32
 
     private static func world(_ seed: UInt64, offering names: [String]) -> SolverHarness {
@@ -42,7 +42,7 @@ import Testing
         var (world, builder) = (Self.world(seed, offering: ["cached"]), GraphBuilder())
         world.tracksLineage = true
         let cached = builder.run("cached", on: builder.source(Self.base))
-        let merged = try builder.graph(for: builder.merge(builder.source("docker-image://other@1"), cached))
+        let merged = try builder.graph(for: builder.merge(builder.source("docker-image://other:1"), cached))
         try world.request("b1", merged, lazily: true)
         world.settle()
         world.offered["cached"] = .some(nil)
@@ -62,7 +62,7 @@ import Testing
             Self.world(seed, offering: ["0", "3", "4", "7"]), GraphBuilder(), SplitMix64(seed: seed)
         )
         world.offered["5"] = .some(nil)
-        var edges = [Self.base, "docker-image://other@1", "local://context"].map { builder.source($0) }
+        var edges = [Self.base, "docker-image://other:1", "local://context"].map { builder.source($0) }
         for number in 0..<10 {
             let inputs = edges.shuffled(using: &random)
             switch random.next() % 5 {

@@ -8,7 +8,7 @@ import Testing
 @Suite struct RefusalTests {
     private func graph() throws -> DefinitionGraph {
         var builder = GraphBuilder()
-        let base = builder.source("docker-image://base@1")
+        let base = builder.source("docker-image://base:1")
         return try builder.graph(for: builder.run("b", on: builder.run("a", on: base)))
     }
 
@@ -59,7 +59,7 @@ import Testing
         var world = SolverHarness(seed: 1)
         world.held = ["a"]
         var builder = GraphBuilder()
-        let base = builder.source("docker-image://base@1")
+        let base = builder.source("docker-image://base:1")
         let step = builder.run("a", on: base, mayHaveDevice: true)
         try world.request("b1", try builder.graph(for: step))
         world.settle()

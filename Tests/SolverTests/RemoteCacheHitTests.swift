@@ -15,10 +15,10 @@ import Testing
     /// base → a → b, and a copy of a file of b onto an empty base.
     private func graph() throws -> DefinitionGraph {
         var builder = GraphBuilder()
-        let base = builder.source("docker-image://base@1")
+        let base = builder.source("docker-image://base:1")
         let a = builder.run("a", on: base)
         let b = builder.run("b", on: a)
-        let other = builder.source("docker-image://other@1")
+        let other = builder.source("docker-image://other:1")
         return try builder.graph(for: builder.copy("/out", from: b, onto: other))
     }
 
@@ -40,7 +40,7 @@ import Testing
         try world.request("b1", try graph())
         world.settle()
         #expect(world.loaded == ["a"])
-        #expect(Set(world.ran) == ["b", "docker-image://other@1", "copy /out /"])
+        #expect(Set(world.ran) == ["b", "docker-image://other:1", "copy /out /"])
         #expect(world.fulfilled["b1"]?.count == 1)
     }
 
@@ -49,18 +49,18 @@ import Testing
         var world = SolverHarness(seed: seed)
         world.offered = ["a": nil, "b": Self.result("b")]
         var builder = GraphBuilder()
-        let a = builder.run("a", on: builder.source("docker-image://base@1"))
+        let a = builder.run("a", on: builder.source("docker-image://base:1"))
         try world.request("b1", try builder.graph(for: a))
         world.settle()
         #expect(world.loaded == ["a"])
-        #expect(world.ran == ["docker-image://base@1", "a"])
+        #expect(world.ran == ["docker-image://base:1", "a"])
         #expect(world.failed.isEmpty)
     }
 
     @Test func `a remote cache lookup visits only new steps, not all their ancestors`() throws {
         var world = SolverHarness(seed: 1)
         var builder = GraphBuilder()
-        var last = builder.source("docker-image://base@1")
+        var last = builder.source("docker-image://base:1")
         for number in 0..<50 { last = builder.run("\(number)", on: last) }
         let graph = try builder.graph(for: last)
         try world.request("b1", graph)
@@ -81,8 +81,8 @@ import Testing
         world.skipped = ["copy /out /"]
         if isNextThere { world.offered = ["c": Self.result("c")] }
         var builder = GraphBuilder()
-        let b = builder.run("b", on: builder.source("docker-image://base@1"))
-        let copy = builder.copy("/out", from: b, onto: builder.source("docker-image://other@1"))
+        let b = builder.run("b", on: builder.source("docker-image://base:1"))
+        let copy = builder.copy("/out", from: b, onto: builder.source("docker-image://other:1"))
         try world.request("b1", try builder.graph(for: builder.run("c", on: copy)))
         world.settle()
         #expect(world.loaded == (isNextThere ? ["c"] : []))
@@ -94,7 +94,7 @@ import Testing
     @Test(arguments: UInt64(0)..<16, [true, false])
     func `steps with key-only records start only if a later step misses`(seed: UInt64, isLastThere: Bool) throws {
         var builder = GraphBuilder()
-        let base = builder.source("docker-image://base@1")
+        let base = builder.source("docker-image://base:1")
         let copy = builder.copy("/src", from: builder.source("local://context"), onto: builder.run("a", on: base))
         let graph = try builder.graph(for: builder.run("b", on: copy))
         var first = SolverHarness(seed: seed)
@@ -119,7 +119,7 @@ import Testing
         whole.outputs = [nil, whole.outputs[0]]
         world.offered = ["two": whole]
         var builder = GraphBuilder()
-        let base = builder.source("docker-image://base@1")
+        let base = builder.source("docker-image://base:1")
         let two = builder.add(
             .with {
                 $0.inputs = [.with { $0.digest = base.vertex.description }]
@@ -140,7 +140,7 @@ import Testing
         #expect(world.fulfilled["b1"] == whole.outputs.compactMap(\.self))
         try world.request("b2", try builder.graph(for: two))
         world.settle()
-        #expect(world.ran == ["docker-image://base@1", "two"])
+        #expect(world.ran == ["docker-image://base:1", "two"])
         #expect(world.fulfilled["b2"]?.count == 1)
     }
 
@@ -154,7 +154,7 @@ import Testing
         world.runSeconds = seconds
         world.offeredBytes = bytes
         var builder = GraphBuilder()
-        let a = builder.run("a", on: builder.source("docker-image://base@1"))
+        let a = builder.run("a", on: builder.source("docker-image://base:1"))
         try world.request("b1", try builder.graph(for: builder.run("b", on: a)))
         world.settle()
         return world
@@ -181,7 +181,7 @@ import Testing
         world.runSeconds = ["c": 0.5]
         world.failing = ["c"]
         var builder = GraphBuilder()
-        let c = try builder.graph(for: builder.run("c", on: builder.source("docker-image://base@2")))
+        let c = try builder.graph(for: builder.run("c", on: builder.source("docker-image://base:2")))
         for build: BuildID in ["b2", "b3"] {
             try world.request(build, c)
             world.settle()

@@ -35,7 +35,7 @@ import Testing
         func graph() throws -> DefinitionGraph {
             var builder = GraphBuilder()
             let plain = builder.source("local://context")
-            let uncached = builder.run("make", on: builder.source("docker-image://base@1"), ignoreCache: true)
+            let uncached = builder.run("make", on: builder.source("docker-image://base:1"), ignoreCache: true)
             return try builder.graph(for: builder.copy("/f", from: plain, onto: uncached))
         }
         // The salts of both inputs count, whichever sorts first.
@@ -51,7 +51,7 @@ import Testing
         var world = SolverHarness(seed: seed)
         (world.tracksLineage, world.growsLayers, world.held) = (true, true, ["reader", "slow"])
         var builder = GraphBuilder()
-        let base = builder.source("docker-image://base@1")
+        let base = builder.source("docker-image://base:1")
         let first = builder.run("first", on: base, ignoreCache: ignoring, cacheMount: "m")
         let second = builder.run("second", on: first, ignoreCache: ignoring, cacheMount: "m")
         let reader = builder.run("reader", on: second, cacheMount: "m")
@@ -93,7 +93,7 @@ import Testing
 
     private static func uncachedGraph(ignoring: Bool = true) throws -> DefinitionGraph {
         var builder = GraphBuilder()
-        let id = builder.run("make id", on: builder.source("docker-image://base@1"), ignoreCache: ignoring)
+        let id = builder.run("make id", on: builder.source("docker-image://base:1"), ignoreCache: ignoring)
         return try builder.graph(for: id)
     }
 
@@ -132,7 +132,7 @@ import Testing
     private static func target(_ name: BuildID, step: String = "make id") throws -> DefinitionGraph {
         var builder = GraphBuilder()
         let context = builder.source("local://context", ["local.session": "s", "local.followpaths": name.rawValue])
-        let base = builder.source("docker-image://base@1")
+        let base = builder.source("docker-image://base:1")
         let copied = builder.copy("/src", from: context, onto: base, ignoreCache: true)
         let made = builder.run(step, on: copied, ignoreCache: true)
         return try builder.graph(for: builder.copy("/\(name)", from: context, onto: made, ignoreCache: true))
@@ -199,7 +199,7 @@ import Testing
         let branches = ["one", "two", "three", "four"]
         world.held = Set(branches)
         var builder = GraphBuilder()
-        let base = builder.source("docker-image://base@1")
+        let base = builder.source("docker-image://base:1")
         var joined = builder.run("start", on: base, ignoreCache: true)
         for branch in branches {
             let made = builder.run(branch, on: base, ignoreCache: true)

@@ -8,7 +8,7 @@ import Testing
     /// base → a → b → c.
     private func chain(ignoring: Bool = false) throws -> DefinitionGraph {
         var builder = GraphBuilder()
-        let base = builder.source("docker-image://base@1")
+        let base = builder.source("docker-image://base:1")
         let a = builder.run("a", on: base, ignoreCache: ignoring)
         let b = builder.run("b", on: a)
         return try builder.graph(for: builder.run("c", on: b))
@@ -17,7 +17,7 @@ import Testing
     /// base → left, base → right, left + copy of right.
     private func diamond() throws -> DefinitionGraph {
         var builder = GraphBuilder()
-        let base = builder.source("docker-image://base@1")
+        let base = builder.source("docker-image://base:1")
         let left = builder.run("left", on: base)
         let left2 = builder.run("left2", on: left)
         let right = builder.run("right", on: base)
@@ -30,7 +30,7 @@ import Testing
         var world = SolverHarness(seed: seed)
         try world.request("b1", try chain())
         world.settle()
-        #expect(world.ran == ["docker-image://base@1", "a", "b", "c"])
+        #expect(world.ran == ["docker-image://base:1", "a", "b", "c"])
         #expect(Set(world.runs.dropFirst().map { world.node(of: $0) }).count == 1)
         #expect(world.fulfilled["b1"]?.count == 1)
     }
@@ -45,7 +45,7 @@ import Testing
         #expect(segments["left"] == segments["left2"])
         #expect(segments["right"] == segments["right2"])
         #expect(segments["left"] != segments["right"])
-        #expect(segments["docker-image://base@1"] != segments["left"])
+        #expect(segments["docker-image://base:1"] != segments["left"])
         #expect(segments.values.count == 6)
         let join = try #require(world.runs.last)
         #expect(join.segment == segments["left2"])
@@ -80,14 +80,14 @@ import Testing
         var world = SolverHarness(seed: 1)
         world.contents["/out"] = "same bytes"
         var first = GraphBuilder()
-        let base = first.source("docker-image://base@1")
+        let base = first.source("docker-image://base:1")
         let made = first.run("make v1", on: base)
         try world.request("b1", try first.graph(for: first.run("use", on: first.copy("/out", from: made, onto: base))))
         world.settle()
         world.send(.released(build: "b1"))
 
         var second = GraphBuilder()
-        let base2 = second.source("docker-image://base@1")
+        let base2 = second.source("docker-image://base:1")
         let made2 = second.run("make v2", on: base2)
         try world.request(
             "b2", try second.graph(for: second.run("use", on: second.copy("/out", from: made2, onto: base2))))
@@ -102,7 +102,7 @@ import Testing
         world.contents["/used"] = "u"
         let graph = {
             var builder = GraphBuilder()
-            let base = builder.source("docker-image://base@1")
+            let base = builder.source("docker-image://base:1")
             let context = builder.source("local://context")
             return try builder.graph(for: builder.copy("/used", from: context, onto: base))
         }
@@ -127,7 +127,7 @@ import Testing
         var builder = GraphBuilder()
         let context = builder.source("local://context")
         let graph = try builder.graph(
-            for: builder.copy("/x", from: context, onto: builder.source("docker-image://base@1")))
+            for: builder.copy("/x", from: context, onto: builder.source("docker-image://base:1")))
         try world.request("b1", graph, session: "one")
         try world.request("b2", graph, session: "two")
         let sources = world.pending.compactMap { effect -> VertexID? in
@@ -151,7 +151,7 @@ import Testing
         world.send(.released(build: "b2"))
         world.ran = []
         var builder = GraphBuilder()
-        let again = builder.run("a", on: builder.source("docker-image://base@1"), ignoreCache: true)
+        let again = builder.run("a", on: builder.source("docker-image://base:1"), ignoreCache: true)
         try world.request("b3", try builder.graph(for: again))
         world.settle()
         #expect(world.ran == ["a"])
@@ -216,7 +216,7 @@ import Testing
     func `a result delivered to a build stays needed until that build ends`(seed: UInt64) throws {
         var world = SolverHarness(seed: seed)
         var builder = GraphBuilder()
-        let first = builder.run("first", on: builder.source("docker-image://base@1"))
+        let first = builder.run("first", on: builder.source("docker-image://base:1"))
         try world.request("b1", try builder.graph(for: first))
         world.settle()
         let given = world.solver.neededResults
@@ -291,7 +291,7 @@ import Testing
         var world = SolverHarness(seed: 1)
         world.held = ["left", "right", "slow base"]
         var builder = GraphBuilder()
-        let base = builder.source("docker-image://base@1")
+        let base = builder.source("docker-image://base:1")
         let left = builder.run("left", on: base)
         let right = builder.run("right", on: base)
         let slow = builder.run("slow base", on: base)
@@ -338,7 +338,7 @@ import Testing
         var world = SolverHarness(seed: 1)
         world.held = ["left", "right"]
         var builder = GraphBuilder()
-        let shared = builder.run("shared", on: builder.source("docker-image://base@1"))
+        let shared = builder.run("shared", on: builder.source("docker-image://base:1"))
         let (left, right) = (builder.run("left", on: shared), builder.run("right", on: shared))
         try world.request("b1", try builder.graph(for: builder.copy("/r", from: right, onto: left)))
         world.settle()
@@ -359,7 +359,7 @@ import Testing
         world.contents["/"] = "equal trees"
         for (build, version) in [(BuildID("b1"), "gen 1"), (BuildID("b2"), "gen 2")] {
             var builder = GraphBuilder()
-            let base = builder.source("docker-image://base@1")
+            let base = builder.source("docker-image://base:1")
             let tool = builder.run(version, on: base)
             try world.request(build, try builder.graph(for: builder.run("use", on: base, reading: [tool])))
             world.settle()
@@ -370,7 +370,7 @@ import Testing
 
     @Test func `a step that reads an output that its input lacks fails the build`() throws {
         var builder = GraphBuilder()
-        let base = builder.source("docker-image://base@1")
+        let base = builder.source("docker-image://base:1")
         let missing = Edge(vertex: builder.source("local://context").vertex, output: 4)
         for step in [builder.copy("/f", from: missing, onto: base), builder.run("a", on: base, reading: [missing])] {
             var world = SolverHarness(seed: 1)
