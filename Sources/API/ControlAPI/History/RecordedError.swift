@@ -6,8 +6,8 @@ internal import OCI
 internal import Protos
 internal import SwiftProtobuf
 
-/// A build's error as its record stores it: all details, and the source locations as a stack trace, which clients print
-/// for debugging.
+/// A build's error as its record stores it: without credentials, and with the source locations as a stack trace, which
+/// clients print for debugging.
 enum RecordedError {
     static let mediaType = "application/vnd.googleapis.google.rpc.status+proto"
     private static let stackType = "github.com/moby/buildkit/stack.Stack+json"
