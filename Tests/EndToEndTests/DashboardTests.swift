@@ -9,7 +9,7 @@ extension EndToEnd {
         private static func script(_ name: String) -> [String] {
             [
                 "python3", "-B",
-                URL(filePath: #filePath).appending(path: "../../../Tools/Browser/" + name).standardized.path,
+                URL(filePath: #filePath).appending(path: "../../System/Browser/" + name).standardized.path,
             ]
         }
 

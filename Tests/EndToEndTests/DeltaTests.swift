@@ -43,7 +43,7 @@ extension EndToEnd {
 
         @Test func `random histories unpack like their ordinary exports`() async throws {
             try await ProxySandbox.with(["a"]) { sandbox in
-                let script = URL(filePath: #filePath + "/../../Delta/histories.py").standardized.path
+                let script = URL(filePath: #filePath + "/../../System/Delta/histories.py").standardized.path
                 let seed = ProcessInfo.processInfo.environment["PEERBUILD_TEST_SEED"] ?? "1"
                 let command = [
                     "python3", script, try TestNode.binary(), try sandbox.cluster["a"].address, sandbox.base, seed, "3",

@@ -1,12 +1,12 @@
 internal import Foundation
 internal import Testing
 
-/// People sign in with an OpenID provider; the scripts in Tools/Browser have the checks.
+/// People sign in with an OpenID provider; the scripts in Tests/System/Browser have the checks.
 extension EndToEnd {
     @Suite struct SignIn {
         private static let buildx = ProcessInfo.processInfo.environment["PEERBUILD_TEST_BUILDX"]
 
-        /// Starts the nodes that Tools/Browser/cluster.py describes, and runs a script.
+        /// Starts the nodes that Tests/System/Browser/cluster.py describes, and runs a script.
         private func run(_ script: String, _ arguments: [String] = [], in workspace: Workspace) async throws {
             let (path, issuer) = (workspace.path, "https://127.0.0.2:9443")
             let tls = try await workspace.check([

@@ -4,7 +4,7 @@ import Transfer
 
 @testable import Exporters
 
-/// The budgets of delta exports; `Tests/Delta/histories.py` compares their trees.
+/// The budgets of delta exports; `Tests/System/Delta/histories.py` compares their trees.
 @Suite struct DeltaPlanTests {
     /// The size of each file in kilobytes, and a number that stands for its content.
     private typealias Files = [String: (kilobytes: Int64, version: Int)]

@@ -6,9 +6,9 @@ import Testing
 
 @testable import Worker
 
-/// Compares the sandbox of steps with that of buildkitd, by what `Tests/Sandbox/probe.c` lists in both.
+/// Compares the sandbox of steps with that of buildkitd, by what `Tests/System/Sandbox/probe.c` lists in both.
 @Suite struct SandboxTests {
-    private static let directory = URL(filePath: #filePath).deletingLastPathComponent().path + "/../Sandbox"
+    private static let directory = URL(filePath: #filePath).deletingLastPathComponent().path + "/../System/Sandbox"
 
     /// What PeerBuild allows although buildkitd does not, with the reason.
     private static let exceptions: [String: String] = [:]
