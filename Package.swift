@@ -64,7 +64,6 @@ let package = Package(
     products: [
         .executable(name: "peerbuild", targets: ["PeerBuild"]),
         .executable(name: "peerbuild-fuzz", targets: ["Fuzz"]),
-        .executable(name: "peerbuild-gossip-bench", targets: ["GossipBench"]),
         .executable(name: "peerbuild-simulate", targets: ["Simulate"]),
     ],
     dependencies: [
@@ -372,16 +371,10 @@ let package = Package(
             "Simulation", in: "Tools",
             ["CacheMap", "ClusterKeys", "ClusterModel", "GoFormats", "Gossip", "OCI", "ReplicatedState"], settings: core
         ),
-        tool(
-            "GossipBench", in: "Benchmarks",
-            ["Cluster", "ClusterModel", "Gossip", "Sodium", "UVLoop", "Wire", logging]),
         tool("LinkBenchmark", in: "Benchmarks", ["ClusterModel", "Sodium", "Wire", logging]),
         tool(
             "TransferBench", in: "Benchmarks",
-            [
-                "CacheMap", "CacheRecords", "ClusterModel", "ContentStore", "OCI", "Snapshots", "Sodium", "Transfer",
-                "Wire", logging,
-            ]),
+            ["ClusterModel", "OCI", "Snapshots", "Sodium", "Transfer", "Wire", logging]),
 
         // Tests.
         tests("AdmissionTests", ["Admission", "ClusterModel"]),

@@ -1,24 +1,15 @@
 """Compares the work of CI jobs with buildkitd, on real data: scripts/bench ci --repository DIR [OPTION]... [ROW]...
 
   next-commit  a fresh checkout of the next commit: COPY, RUN and push, at the next node
-  same-commit  a fresh checkout of the same commit, at another node
-  cache-mount  three small steps on a large cache mount; filling a mount with 400 MB and compiling
   between-steps  the time between two steps, after pip install and after 50,000 small files
-  cold-node  a cold node until the first RUN, also at 400 Mbit/s
-  copy-from  COPY --from of Go's tree
-  one-change  a push after one file changed in Go's tree
-  unread-layers  layer bytes downloaded when no step reads them
   layer-size  the size of source-code layers
   disk  the disk usage after 30 commits and 5 similar sets of Python packages, against one buildkitd
-  package  the disk usage that one small package adds to a layer of PyTorch
-  join  a new node at 1 Gbit/s: pip install on a base of 1 GB that a peer has
-  tiny  20 steps that write one file each
   bake  a bake of 40 targets with shared directories
   large  the first push of PyTorch and model weights, and the bytes that a new node receives of them
   memory  the nodes' memory while an image of more than 10 GB is built, moved and pushed; needs 40 GB of disk
   soak  consecutive commits on three nodes with small disks; runs only if named
 
-Stock buildx drives a cluster of three nodes with default settings, and three separate buildkitd. In the first two rows,
+Stock buildx drives a cluster of three nodes with default settings, and three separate buildkitd. In the first row,
 `peerbuild build` then drives a new cluster. The sides alternate, and each figure is a median. The command exits
 with 1 if a target is missed, or if the sides push different trees.
 """
@@ -30,7 +21,6 @@ import hashlib
 import itertools
 import json
 import os
-import pwd
 import re
 import shutil
 import signal
@@ -47,8 +37,8 @@ from images import REGISTRY, manifest_of, memory_megabytes, output, push_layout,
 from inputs import TORCH_WHEELS, download, download_weights, make_inputs
 
 NODES = 3
-OURS, THEIRS, OLDER, ROOTLESS = "peerbuild", "buildkitd", "older", "rootless"
-# The clients of the rows next-commit and same-commit. That of buildkitd is always buildx.
+OURS, THEIRS, OLDER = "peerbuild", "buildkitd", "older"
+# The clients of the row next-commit. That of buildkitd is always buildx.
 BUILDX, OWN_CLIENT = "buildx", "peerbuild build"
 API_PORTS = range(10_240, 11_264)
 PEER_PORTS = range(11_264, 12_288)
@@ -119,7 +109,7 @@ class Bench:
 
     def __init__(self, options, work, stack):
         self.options, self.work, self.inputs = options, work, options.inputs
-        self.sides = [OURS, THEIRS] + [OLDER] * bool(options.older) + [ROOTLESS] * bool(options.rootless)
+        self.sides = [OURS, THEIRS] + [OLDER] * bool(options.older)
         self.figures = collections.defaultdict(lambda: collections.defaultdict(list))
         self.ports = itertools.cycle(API_PORTS)
         self.turns, self.hits = collections.Counter(), collections.Counter()
@@ -131,25 +121,15 @@ class Bench:
             f"add rule ip bench output tcp dport {API_PORTS[0]}-{API_PORTS[-1]} counter name clients")
         for end in "sport", "dport":
             run("nft", f"add rule ip bench output tcp {end} {PEER_PORTS[0]}-{PEER_PORTS[-1]} counter name peers")
-        if options.rootless:
-            # Without udev, only root may open the device that gives rootless steps a network. This mount is private.
-            run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/dev/net")
-            run("mknod", "-m", "666", "/dev/net/tun", "c", 10, 200)
-        start_registry(stack, work, has_access_log=True)
+        start_registry(stack, work)
         pushed = {name: push_layout(self.inputs / layout, name) for name, layout in self.images.items()}
         self.debian, self.base = pushed.get("debian"), pushed["base"]
         self.base_layers = {layer["digest"]: None for layer in manifest_of(
             f"http://{REGISTRY}/v2/base", self.base.split("@")[1])["layers"]}
 
-    def launcher(self, stack, side, root, key):
-        """Returns the prefix of a daemon's command. The files of a rootless node are given to its user."""
-        if side != ROOTLESS:
-            return []
-        user = self.options.rootless
-        root.mkdir(exist_ok=True)
-        run("chown", f"{user.pw_uid}:{user.pw_gid}", root, key)
-        run("chmod", "711", self.work, root.parent)
-        return ["setpriv", "--reuid", user.pw_uid, "--regid", user.pw_gid, "--clear-groups", "--reset-env"]
+    def launcher(self, stack, root):
+        """Returns the prefix of a daemon's command."""
+        return []
 
     def start_side(self, stack, side, folder, disk_bytes, count, running=(), suffix=""):
         """Starts daemons beside those that are running, and returns all `count` of them."""
@@ -173,7 +153,7 @@ class Bench:
                 run("mkfs.ext4", "-q", "-i", "4096", f"{root}.img")
                 run("mount", "--mkdir", "-o", "loop", f"{root}.img", root)
                 stack.callback(run, "umount", "--lazy", root)
-            command = self.launcher(stack, side, root, key) + command
+            command = self.launcher(stack, root) + command
             builder = f"{name}-{port}"
             run(self.options.buildx, "create", "--name", builder, "--driver", "remote", address)
             process = start(stack, folder / f"{name}.log", command + ["--root", root, "--addr", address],
@@ -308,45 +288,6 @@ class Bench:
                 for number, is_warm_up in self.rounds(NODES):
                     self.job(daemons, client, commits[number], number, kinds, is_warm_up)
 
-    def same_commit(self):
-        """The second buildkitd lacks the first one's result, so a third build shows a buildkitd that has it."""
-        self.job_dockerfile(self.base)
-        commits = self.commits(NODES + self.options.rounds)
-        for client in BUILDX, OWN_CLIENT:
-            elsewhere = [Kind(f"Fresh checkout of the same commit at another node, {client}, s"),
-                         Kind(f"... sent by {client}, MB")]
-            again = [Kind(f"... at the same node, {client}, s")]
-            with self.daemons() as daemons:
-                for number, is_warm_up in self.rounds(NODES):
-                    self.job(daemons, client, commits[number], number, [Kind("first build")], is_warm_up=True)
-                    if not is_warm_up:
-                        self.job(daemons, client, commits[number], number + 1, elsewhere, is_warm_up)
-                        self.job(daemons, client, commits[number], number, again, is_warm_up)
-
-    def cache_mount(self):
-        def steps(*commands):
-            self.dockerfile(f"FROM {self.base}", *(f"RUN --mount=type=cache,target=/cache {c}" for c in commands))
-
-        with self.daemons() as daemons:
-            steps("cp -a /usr/local/go /cache")
-            for side in self.sides:
-                self.build(daemons[side][0])
-            for number, is_warm_up in self.rounds():
-                steps(*(f"echo {number} >/cache/{number}-{step}" for step in range(3)))
-                self.measure([Kind("Three small steps on a cache mount, s", 1.0)],
-                             lambda side: self.timed(daemons[side][0]), is_warm_up)
-            steps("find /cache -type f -exec sha256sum {} + | sort >/listing")
-            self.push_and_compare(daemons, "mount")
-            for number, _ in self.rounds(0):
-                mount = f"RUN --mount=type=cache,id=fill-{number},target=/cache"
-                self.dockerfile(
-                    f"FROM {self.base}",
-                    f"{mount} cp -a /usr/local/go /cache && head -c 170M /dev/urandom >/cache/random-{number}",
-                    f"{mount} GOCACHE=/cache/build CGO_ENABLED=0 /cache/go/bin/go build -o /server "
-                    "/cache/go/src/net/http/triv.go")
-                self.measure([Kind("... filling 400 MB and compiling a Go server, s", 1.0)],
-                             lambda side: self.timed(daemons[side][0]))
-
     def between_steps(self):
         packages = self.inputs / "packages"
 
@@ -364,81 +305,6 @@ class Bench:
                                     f"RUN --mount=target=/mnt {command} && {PRINT_CLOCK}", f"RUN {PRINT_CLOCK}")
                     self.measure([Kind(f"Until the next step after {name}, s", 1.0)], gap, is_warm_up)
                 self.push_and_compare(daemons, "steps", packages)
-
-    def cold_node(self):
-        def until_run(side):
-            began = time.time()
-            return [clock_readings(self.build(daemons[side][0]))[0] - began]
-
-        self.dockerfile(f"FROM {self.base}", f"RUN {PRINT_CLOCK} && ls -R /usr >/listing")
-        for name, rate in ("Cold node until the first RUN, s", None), ("... at 400 Mbit/s, s", "400mbit"):
-            for number, _ in self.rounds(0):
-                with self.daemons() as daemons:
-                    with link_rate(rate) if rate else contextlib.nullcontext():
-                        self.measure([Kind(name, 0.55)], until_run)
-                    if number == 0:
-                        self.push_and_compare(daemons, "cold")
-
-    def copy_from(self):
-        def with_costs(side):
-            before = resource_usage(daemons[side])
-            seconds, _ = self.timed(daemons[side][0])
-            self.wait_for_disk()
-            return seconds, *(new - old for new, old in zip(resource_usage(daemons[side]), before))
-
-        with self.daemons() as daemons:
-            for number, is_warm_up in self.rounds():
-                self.dockerfile(f"FROM {self.base} AS base", "FROM base", f"COPY --from=base /usr/local/go /{number}")
-                self.measure([Kind("`COPY --from` of Go's tree, s", 0.3)],
-                             lambda side: self.timed(daemons[side][0]), is_warm_up)
-            # A copy writes only a manifest, from which the next step makes a directory to mount.
-            for number, is_warm_up in self.rounds():
-                self.dockerfile(f"FROM {self.base} AS base", "FROM base",
-                                f"COPY --from=base /usr/local/go /run{number}", "RUN true")
-                self.measure([Kind("... and a `RUN`, s"), Kind("... CPU time of the daemons, s", 0.25),
-                              Kind("... written, MB", 0.1)], with_costs, is_warm_up)
-            self.push_and_compare(daemons, "copy")
-
-    def one_change(self):
-        self.dockerfile("FROM scratch", "COPY . /go")
-        with self.daemons() as daemons, tempfile.TemporaryDirectory(dir=self.work) as folder:
-            tree = shutil.copytree(self.inputs / "go", Path(folder, "go"))
-            sources = sorted(path for path in tree.rglob("*.go") if path.is_file())
-            for number, is_warm_up in self.rounds():
-                with open(sources[len(sources) * number // (self.options.rounds + 1)], "a") as file:
-                    file.write(f"// {number}\n")
-                self.measure([Kind("Push after one file changed in Go's tree, s", 0.15)], lambda side: self.timed(
-                    daemons[side][0], *push_flags(f"{side}/change"), context=tree), is_warm_up)
-            self.compare("change")
-
-    def unread_layers(self):
-        def downloaded(side, name, *flags):
-            log = self.work / "registry.log"
-            offset = log.stat().st_size
-            self.build(daemons[side][0], *push_flags(f"{side}/{name}"), *flags, context=folder)
-            layers = {layer["digest"] for layer in layers_of(f"{side}/{name}")}
-            responses = re.findall(r'"GET \S+/blobs/(\S+) \S+ 20[06] (\d+)', log.read_bytes()[offset:].decode())
-            return [sum(int(size) for digest, size in responses if digest in layers) / 1e6]
-
-        def cache(side):
-            return f"type=registry,ref={REGISTRY}/{side}/cached:cache"
-
-        folder = self.inputs / "go/src/fmt"
-        self.dockerfile(f"FROM {self.debian}", "COPY --link . /app")
-        for number, _ in self.rounds(0):
-            with self.daemons() as daemons:
-                self.measure([Kind("Layers downloaded for `COPY --link`, MB", None, 0)],
-                             lambda side: downloaded(side, f"linked{number}"))
-            self.compare(f"linked{number}")
-        self.dockerfile(f"FROM {self.debian}", "COPY . /app", "RUN cp -a /usr/share /copy")
-        with self.daemons() as daemons:
-            for side in self.sides:
-                downloaded(side, "cached", "--cache-to", cache(side) + ",mode=max")
-        for _ in self.rounds(0):
-            with self.daemons() as daemons:
-                self.measure([Kind("... for a full hit in a registry cache, MB", None, 0)],
-                             lambda side: downloaded(side, "cached", "--cache-from", cache(side)))
-            self.compare("cached")
 
     def layer_size(self):
         def size(side):
@@ -481,25 +347,6 @@ class Bench:
             for name in "job", "set":
                 self.compare(name)
 
-    def package(self):
-        def added(side):
-            before = disk_megabytes(daemons[side])
-            self.build(daemons[side][0], context=folder)
-            self.wait_for_disk()
-            return [disk_megabytes(daemons[side]) - before]
-
-        folder = self.inputs / "torch"
-        small, *large = sorted(folder.iterdir(), key=lambda wheel: wheel.stat().st_size)
-        for _ in self.rounds(0):
-            with self.daemons() as daemons:
-                for wheels in large, large + [small]:
-                    self.install_dockerfile(wheels)
-                    self.measure([Kind("package: added to a layer of PyTorch, MB", None, 50)], added, wheels is large)
-                with open(self.work / "Dockerfile", "a") as file:
-                    file.write("RUN find /app -type f -exec cksum {} + | sort >/listing\n"
-                               "FROM scratch\nCOPY --from=0 /listing /\n")
-                self.push_and_compare(daemons, "package", folder)
-
     @contextlib.contextmanager
     def new_node(self, side, running):
         """Yields a second daemon, which runs all steps of its cluster."""
@@ -516,32 +363,6 @@ class Bench:
         before = sent_bytes("peers")
         self.build(daemon, *flags, context=context)
         return (sent_bytes("peers") - before) / 1e6
-
-    def join(self):
-        """A new buildkitd has no peer, so it pulls the base from the registry."""
-        def timed(side, name):
-            with self.new_node(side, daemons[side]) as new:
-                with link_rate("1gbit"):
-                    began = time.time()
-                    log = self.build(new, "--build-arg", f"RUN={began}", context=folder)
-                    figures = clock_readings(log)[0] - began, time.time() - began
-                if name:
-                    self.build(new, "--build-arg", f"RUN={began}", *push_flags(f"{side}/{name}"), context=folder)
-                return figures
-
-        folder = self.inputs / "torch"
-        wheel = min(folder.iterdir(), key=lambda wheel: wheel.stat().st_size).name
-        with self.daemons(count=1) as daemons:
-            self.dockerfile(f"FROM {self.base}", "RUN true")
-            for side in set(self.sides) - {THEIRS}:
-                self.build(daemons[side][0])
-            self.dockerfile(f"FROM {self.base}", "ARG RUN", f"RUN --mount=source={wheel},target=/mnt/{wheel} "
-                            f"pip install --no-index --no-compile --target /app /mnt/{wheel} && {PRINT_CLOCK}")
-            for number, _ in self.rounds(0):
-                self.measure([Kind("join: a new node until `pip install` has finished, s"),
-                              Kind("... until the build has finished, s")],
-                             lambda side: timed(side, name=None if number else "join"))
-            self.compare("join")
 
     def large(self):
         def push(name, compression):
@@ -594,13 +415,6 @@ class Bench:
             for number, node in enumerate(nodes):
                 peak = Path(f"/proc/{node.process.pid}/status").read_text().split("VmHWM:")[1].split()[0]
                 self.print_line(Kind(f"... peak RSS of node {number}, MB", None, 200), [int(peak) * 1024 / 1e6], [0])
-
-    def tiny_steps(self):
-        with self.daemons(count=1) as daemons:
-            for number, is_warm_up in self.rounds():
-                self.dockerfile(f"FROM {self.debian}", *(f"RUN echo {number} >/{step}" for step in range(20)))
-                self.measure([Kind("tiny: 20 steps, s", 0.67)], lambda side: self.timed(daemons[side][0]), is_warm_up)
-            self.push_and_compare(daemons, "tiny")
 
     def bake(self):
         def timed(side, *flags):
@@ -698,11 +512,8 @@ class Bench:
         self.figures.clear()
 
 
-ROWS = {"next-commit": Bench.next_commit, "same-commit": Bench.same_commit, "cache-mount": Bench.cache_mount,
-        "between-steps": Bench.between_steps, "cold-node": Bench.cold_node, "copy-from": Bench.copy_from,
-        "one-change": Bench.one_change, "unread-layers": Bench.unread_layers,
-        "layer-size": Bench.layer_size, "disk": Bench.disk, "package": Bench.package, "bake": Bench.bake,
-        "join": Bench.join, "tiny": Bench.tiny_steps, "large": Bench.large, "memory": Bench.memory}
+ROWS = {"next-commit": Bench.next_commit, "between-steps": Bench.between_steps, "layer-size": Bench.layer_size,
+        "disk": Bench.disk, "bake": Bench.bake, "large": Bench.large, "memory": Bench.memory}
 
 
 def print_cells(*cells):
@@ -736,16 +547,11 @@ def parse_options():
     parser = option_parser("ci", __doc__, ROWS)
     parser.add_argument("--commits", type=int, default=200, help="builds of the soak test (default: 200)")
     parser.add_argument("--older", metavar="FILE", help="measure this PeerBuild executable as a third side")
-    parser.add_argument("--rootless", metavar="USER", help="measure rootless nodes of this user as another side")
     options = parser.parse_args()
     options.peerbuild = os.environ["PEERBUILD_BINARY"]
     if not set(options.rows) <= {*ROWS, "soak"} or options.rounds < 1 or options.commits < 10:
         parser.error(f"the rows are {', '.join(ROWS)} and soak; "
                      "--rounds must be at least 1, and --commits at least 10")
-    try:
-        options.rootless = options.rootless and pwd.getpwnam(options.rootless)
-    except KeyError:
-        parser.error(f"there is no user {options.rootless}; name one that has a range in /etc/subuid")
     for program in [options.buildx, options.buildkitd, options.runtime, options.older or options.peerbuild,
                     "docker-registry", "skopeo", "curl", "git", "nft", "tc", "mmdebstrap", "pip"]:
         if not shutil.which(program):
@@ -760,7 +566,7 @@ def main():
         make_inputs(options.inputs)
         if "large" in options.rows:
             download_weights(options.inputs / "weights")
-        if {"package", "join", "large", "memory"} & set(options.rows):
+        if {"large", "memory"} & set(options.rows):
             download(TORCH_WHEELS, options.inputs / "torch")
         return
     with contextlib.ExitStack() as stack:

@@ -63,8 +63,32 @@ def make_inputs(folder):
     (folder / "complete").touch()
 
 
-class Bench(images.Bench):
+def loopback_bytes():
+    line = next(line for line in Path("/proc/net/dev").read_text().splitlines() if line.strip().startswith("lo:"))
+    return int(line.split(":")[1].split()[0])
+
+
+class Bench:
     """Side 0 is a node with `delta=true`, and side 1 is buildkitd."""
+
+    def __init__(self, options, work, stack):
+        self.options, self.work, self.stack = options, work, stack
+        self.context = work / "context"
+        self.missed = False
+
+    def start(self, name, command, *probe):
+        return images.start(self.stack, self.work / f"{name}.log", command, *probe)
+
+    def start_docker(self):
+        options, work = self.options, self.work
+        os.environ.pop("DOCKER_CONTEXT", None)
+        os.environ.update(
+            DOCKER_HOST=f"unix://{work}/docker.sock", DOCKER_CONFIG=f"{work}/config", XDG_CACHE_HOME=f"{work}/cache")
+        (work / "docker.json").write_text("{}")
+        self.start("dockerd", shlex.split(options.dockerd) + [
+            "--config-file", work / "docker.json", "--data-root", work / "docker", "--exec-root", work / "run",
+            "--pidfile", work / "docker.pid", "-H", os.environ["DOCKER_HOST"], "--bridge", "none", "--iptables=false",
+        ], "docker", "version")
 
     def set_up(self, base):
         options, work = self.options, self.work
@@ -87,17 +111,17 @@ class Bench(images.Bench):
         (self.context / "requirements.txt").write_text(requirements.read_text())
         (self.context / "commit").write_text(requirements.name)
         output = f"type=image,name={name},push=true,rewrite-timestamp=true" + [",delta=true", ""][side]
-        before = images.loopback_bytes()
+        before = loopback_bytes()
         log = run(self.options.buildx, "build", "--builder", f"side{side}", "--progress", "rawjson", "--provenance=false",
                   "--build-arg", "SOURCE_DATE_EPOCH=1", "--build-context", f"wheels={row}/wheels", "--output", output,
                   self.context).stderr
         vertices = [vertex for line in log.splitlines() for vertex in json.loads(line).get("vertexes", [])]
         began = max(datetime.datetime.fromisoformat(vertex["completed"]).timestamp() for vertex in vertices
                     if "COPY commit" in vertex["name"] and vertex.get("completed"))
-        pushed = images.loopback_bytes()
+        pushed = loopback_bytes()
         run("docker", "pull", name)
         found = images.output("docker", "run", "--rm", "--network", "none", name, "sh", "-c", "cat /commit; ls /env")
-        seconds, pulled = time.time() - began, images.loopback_bytes()
+        seconds, pulled = time.time() - began, loopback_bytes()
         if not found.startswith(requirements.name.encode()) or found.count(b".dist-info") != len(requirements.read_text().split()):
             sys.exit(f"bench: {name} does not have the packages of {requirements}")
         layers = images.manifest_of(f"http://{REGISTRY}/v2/{row.name}{side}", "latest")["layers"]
@@ -108,6 +132,13 @@ class Bench(images.Bench):
         versions = sorted((self.options.inputs / row).glob("*.txt"))
         figures = [[self.deploy(side, version) for side in [0, 1]] for version in versions]
         return [list(zip(*side)) for side in zip(*figures[1:])]
+
+    def report(self, name, ours, theirs, target, is_met, combine=statistics.median):
+        ours, theirs = combine(ours), combine(theirs)
+        met = is_met(ours, theirs)
+        self.missed |= not met
+        ratio = f"{ours / theirs:.4f}" if theirs else ""
+        print(f"| {name} | {ours:.2f} | {theirs:.2f} | {ratio} | {target}: {'met' if met else 'MISSED'} |", flush=True)
 
     def at_most(self, name, ours, theirs, ratio, combine=sum):
         self.report(name, ours, theirs, f"ratio at most {ratio}", lambda a, b: a <= ratio * b, combine)
@@ -125,13 +156,28 @@ class Bench(images.Bench):
         self.at_most("An empty machine's pull, worst MB", worst[:1], worst[1:], 1.3)
 
 
+def parse_with_programs(parser):
+    """Adds the options that name other programs, and returns all options once those are found."""
+    parser.add_argument("--buildx", metavar="FILE", default="/usr/libexec/docker/cli-plugins/docker-buildx")
+    parser.add_argument("--buildkitd", metavar="COMMAND",
+                        default="buildkitd --oci-worker-binary crun --containerd-worker=false")
+    parser.add_argument("--dockerd", metavar="COMMAND", default="dockerd")
+    options = parser.parse_args()
+    options.peerbuild = os.environ["PEERBUILD_BINARY"]
+    for program in [options.buildx, shlex.split(options.buildkitd)[0], shlex.split(options.dockerd)[0], "docker",
+                    "docker-registry", "skopeo", "curl"]:
+        if not shutil.which(program):
+            parser.error(f"{program} is not installed")
+    return options
+
+
 def main():
     parser = argparse.ArgumentParser(
         prog="scripts/bench delta", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("rows", nargs="*", metavar="ROW", default=["package", "project"])
     parser.add_argument("--inputs", type=Path, metavar="DIR", default=Path(".build/bench/delta").resolve(),
                         help="keep the base image and the wheels here (default: .build/bench/delta)")
-    options = images.parse_with_programs(parser)
+    options = parse_with_programs(parser)
     if not set(options.rows) <= {"package", "project"}:
         parser.error("the rows are package and project")
     if not os.environ.get("BENCH_IS_ISOLATED"):

@@ -1,4 +1,4 @@
-"""Makes the inputs of `scripts/bench ci` from Debian packages and PyPI wheels."""
+"""Makes the inputs of the benchmarks from Debian packages and PyPI wheels."""
 import io
 import os
 import shutil
@@ -100,20 +100,6 @@ def make_inputs(inputs):
         write_layout(made / "base", [
             debian, layer(work / "tools", below=work / "debian"), layer(work / "go"), layer(work / "python")], config)
         made.rename(inputs)
-
-
-def make_dependencies(inputs):
-    """Makes the OCI layout `dependencies`, with one archive of Go's tree and Python packages: about 1 GB of files."""
-    if (inputs / "dependencies").exists():
-        return
-    with tempfile.TemporaryDirectory(dir=inputs) as folder:
-        work = Path(folder)
-        for wheel in download(APP_WHEELS + BASE_WHEELS + MORE_WHEELS, work / "wheels"):
-            unpack(wheel, work / "python")
-        (work / "image").mkdir()
-        run("tar", "-I", "gzip -1", "-cf", work / "image/all.tar.gz", "-C", work, "python", "-C", inputs, "go")
-        write_layout(work / "layout", [layer(work / "image")], {})
-        (work / "layout").rename(inputs / "dependencies")
 
 
 def copy_sources(inputs, folder, megabytes):

@@ -1,4 +1,4 @@
-"""Shows how calls and waiting grow with the cluster: scripts/bench peer-calls --kinds [OPTION]...
+"""Shows how calls and waiting grow with the cluster: scripts/bench peer-calls [OPTION]...
 
 For each size, empty nodes start together and run small builds of five kinds, each at a random node. Then one build of
 each kind runs with and without a frozen node that has run nothing, and a node leaves. The table has one column per
@@ -228,7 +228,7 @@ class Cluster:
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter,
-                                     prog="scripts/bench peer-calls --kinds")
+                                     prog="scripts/bench peer-calls")
     parser.add_argument("--nodes", type=int, nargs="+", default=[10, 30, 100], help="sizes (default: 10 30 100)")
     parser.add_argument("--builds", type=int, default=300, help="builds for each size (default: 300)")
     parser.add_argument("--clients", type=int, default=6, help="builds at the same time (default: 6)")

@@ -2,7 +2,6 @@
 
   push  the first build, a new dependency, edits after a restart and a reboot, and four projects at once, with a push
   no-export  the same builds without an export, and the time between steps
-  history  the disk usage after 8 commits and 2 sets of packages, and after 30 and 5, with 100 MB of sources; measured once
 
 On Debian with gcc and Python, the project installs packages with apt and pip from a local server, unpacks 50,000
 files, copies 1,350 source files with 8.5 MB and runs a short step. Stock buildx drives one node and one buildkitd with
@@ -97,10 +96,10 @@ class ProjectBench(Bench):
         sectors = int(Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()[6])
         return resource_usage([daemon])[0], sectors * 512 / 1e6, shutil.disk_usage(daemon.root).used / 1e6
 
-    def project(self, name="app", packages=PROJECT_PACKAGES, wheels=PROJECT_WHEELS, archive="all", source_megabytes=8.5):
+    def project(self, name="app", packages=PROJECT_PACKAGES, wheels=PROJECT_WHEELS, archive="all"):
         folder = self.work / name
         shutil.rmtree(folder, ignore_errors=True)
-        copy_sources(self.inputs, folder, source_megabytes)
+        copy_sources(self.inputs, folder, megabytes=8.5)
         (folder / "requirements.txt").write_text("".join(wheel + "\n" for wheel in wheels))
         (folder / "Dockerfile").write_text(f"""FROM {self.base}
 RUN echo 'deb [trusted=yes] http://{SERVER}/debs ./' >/etc/apt/sources.list && apt-get update \\
@@ -186,28 +185,14 @@ RUN find . -type f | wc -l >/count
                 self.measure([Kind("Four projects at once, without an export, s", 1.0)],
                              lambda side: self.with_costs(side, others, pushes=False))
 
-    def history(self):
-        folder, with_dependency = self.project(source_megabytes=100), [5, 12, 18, 24]
-        kinds = {8: Kind("Disk usage after 8 commits and 2 sets of packages, MB", 0.75),
-                 30: Kind("... after 30 and 5, MB", 0.55)}
-        with self.empty_daemons():
-            for commit in range(1, 31):
-                self.edit(folder, commit)
-                if commit in with_dependency:
-                    self.add_dependency(folder, with_dependency.index(commit))
-                self.measure([Kind("An edit, s")], lambda side: self.build_all(side, [folder]),
-                             is_warm_up=commit in [1, *with_dependency])
-                if commit in kinds:
-                    self.measure([kinds[commit]], lambda side: self.settled(side)[2:])
-        self.compare("app")
 
 
-ROWS = {"push": ProjectBench.push, "no-export": ProjectBench.no_export, "history": ProjectBench.history}
+ROWS = {"push": ProjectBench.push, "no-export": ProjectBench.no_export}
 
 
 def main():
     parser = option_parser("project", __doc__, ROWS, rounds=3, needs_repository=False)
-    parser.set_defaults(older=None, rootless=None, peerbuild=os.environ["PEERBUILD_BINARY"])
+    parser.set_defaults(older=None, peerbuild=os.environ["PEERBUILD_BINARY"])
     options = parser.parse_args()
     if not set(options.rows) <= set(ROWS) or options.rounds < 1:
         parser.error(f"the rows are {', '.join(ROWS)}; --rounds must be at least 1")

@@ -4,8 +4,6 @@ Each build has two new branches on a base image. Each node has one slot, and the
 Two nodes may take at most 1.1 times as long as one, plus 0.3 s. They must also gain 80 % of what is possible, which is
 the length of a branch minus the measured time that the base takes to reach the second node. A possible gain within
 the first target's tolerance does not count. The command exits with 1 if a target is missed. Needs root, ip and tc.
-
-With --round-trips, it instead repeats a build of 20 steps at a new node, which may wait for 4 round trips.
 """
 import argparse
 import collections
@@ -102,11 +100,11 @@ class Bench:
                 process.terminate()
                 process.wait()
 
-    def build(self, base, lines, *flags, node="home", timeout=600):
+    def build(self, base, lines, *flags, timeout=600):
         """Returns the seconds that a build at the node takes, or infinity after the timeout."""
         lines = ["FROM large AS base", "COPY --from=busybox /bin /bin"] + lines
         (self.work / "project/Dockerfile").write_text("\n".join(lines) + "\n")
-        command = self.command("build", node) + [
+        command = self.command("build") + [
             "--progress", "plain", "--build-context", f"large=oci-layout://{base}",
             "--build-context", f"busybox=oci-layout://{self.work}/busybox:latest", *flags, self.work / "project"]
         os.sync()
@@ -137,26 +135,6 @@ class Bench:
 
     def median(self, measure):
         return statistics.median(measure() for _ in range(self.options.rounds))
-
-    def round_trips(self):
-        """Divides the time that a long delay adds to a build by that delay, because concurrent calls wait only once."""
-        # The cache key of a COPY depends on content, so the last key cannot be derived from the definition alone.
-        steps = [line for step in range(10) for line in (f"COPY Dockerfile /{step}", f"RUN cat /{step} >>/steps")]
-        base, seconds = f"{self.work}/busybox:latest", {}
-
-        def at_new_node():
-            with self.node("peer"):
-                return self.build(base, steps, "--output", "type=cacheonly", node="peer")
-
-        with self.node("home"):
-            self.build(base, steps, "--output", "type=cacheonly")
-            for delay in 1, 101:
-                self.link.shape(10000, delay)
-                seconds[delay] = self.median(at_new_node)
-        count = (seconds[101] - seconds[1]) / 0.1
-        self.missed = round(count) > 4
-        print(f"{seconds[1]:.2f} s at 1 ms and {seconds[101]:.2f} s at 101 ms: {count:.1f} round trips, "
-              + ("missed" if self.missed else "met"))
 
     def rows(self, base, megabytes):
         def with_peer():
@@ -190,7 +168,6 @@ def main():
                             help=f"{text} (default: {' '.join(map(str, default))})")
     parser.add_argument("--rounds", type=int, default=1, help="each figure is the median of this many (default: 1)")
     parser.add_argument("--inputs", type=Path, metavar="DIR", help="keep the base images here for later runs")
-    parser.add_argument("--round-trips", action="store_true", help="count the round trips of an unchanged build")
     options = parser.parse_args()
     options.peerbuild = os.environ["PEERBUILD_BINARY"]
     if min(options.rounds, *options.seconds, *options.megabytes, *options.megabits, *options.delays) <= 0:
@@ -200,9 +177,6 @@ def main():
         work = Path(stack.enter_context(
             tempfile.TemporaryDirectory(prefix="peerbuild-", dir=os.environ.get("TMPDIR", "/var/tmp"))))
         bench = Bench(options, work, stack)
-        if options.round_trips:
-            bench.round_trips()
-            sys.exit(bench.missed)
         print("| Branch | Base | Link | Delay | One node | Two nodes | Possible gain | Targets |")
         print("| --- " * 8 + "|")
         for megabytes in options.megabytes:

@@ -15,21 +15,13 @@ internal import Wire
 /// transfer-bench commit STORE DIRECTORY          Create a layer; print its ID, size and the time taken
 /// transfer-bench serve STORE KEY HOST            Print the port and serve layers until killed
 /// transfer-bench pull STORE KEY LAYER HOST:PORT… Pull a layer; print time, bytes, CPU time and RSS
-/// transfer-bench small STORE KEY LAYER HOST:PORT Like pull, while timing small requests on the same link
 /// transfer-bench mount STORE LAYER               Mount a layer and print the path; the caller unmounts it
-/// transfer-bench fill ROOT LAYERS                Fill a node's root directory with layers and records
 /// ```
 @main
 enum TransferBench {
     static func main() async throws {
         let arguments = CommandLine.arguments
-        guard arguments.count >= 4 else { fail("usage: transfer-bench commit|serve|pull|small|mount|fill STORE ...") }
-        if arguments[1] == "fill" {
-            guard let count = Int(arguments[3]), count > 0 else { fail("no number of layers: \(arguments[3])") }
-            let start = ContinuousClock.now
-            try StoreFill(root: arguments[2]).fill(count)
-            return print("\(count) layers in \(seconds(start)) s")
-        }
+        guard arguments.count >= 4 else { fail("usage: transfer-bench commit|serve|pull|mount STORE ...") }
         let store = try SnapshotStore(root: arguments[2])
         switch (arguments[1], arguments.count) {
         case ("commit", 4): try commit(store, arguments[3])
@@ -37,10 +29,7 @@ enum TransferBench {
             guard let layer = Digest(hex: arguments[3]) else { fail("no layer: \(arguments[3])") }
             print(try store.prepare(over: LayerChain([store.descriptor(of: layer)])).path)
         case ("serve", 5): try await serve(store, key: arguments[3], host: arguments[4])
-        case ("pull", 6...), ("small", 6):
-            try await pull(
-                store, key: arguments[3], layer: arguments[4], Array(arguments[5...]),
-                sendsRequests: arguments[1] == "small")
+        case ("pull", 6...): try await pull(store, key: arguments[3], layer: arguments[4], Array(arguments[5...]))
         default: fail("unknown command \(arguments[1])")
         }
     }
@@ -71,12 +60,8 @@ enum TransferBench {
 
     private static func serve(_ store: SnapshotStore, key: String, host: String) async throws {
         let links = try links(key: key, host: host)
-        await StreamServer.start(on: links) { service, _, stream in
+        await StreamServer.start(on: links) { _, _, stream in
             do {
-                if service == "echo" {
-                    while let message = try await stream.receive() { try await stream.send(message) }
-                    return await stream.finish()
-                }
                 guard let bytes = try await stream.receive(), let id = Digest(bytes: bytes) else {
                     return stream.reset()
                 }
@@ -88,9 +73,7 @@ enum TransferBench {
         try await Task.sleep(for: .seconds(36_000))
     }
 
-    private static func pull(
-        _ store: SnapshotStore, key: String, layer: String, _ addresses: [String], sendsRequests: Bool
-    ) async throws {
+    private static func pull(_ store: SnapshotStore, key: String, layer: String, _ addresses: [String]) async throws {
         guard let id = Digest(hex: layer) else { fail("no layer id: \(layer)") }
         let links = try links(key: key, host: "0.0.0.0")
         _ = try await links.start()
@@ -106,39 +89,15 @@ enum TransferBench {
             }
         }
         let tally = Tally()
-        let requests = Task { sendsRequests ? try await smallRequests(links, to: peers[0]) : [] }
         let start = ContinuousClock.now
         try await LayerPuller(into: store).pull(id, from: holders, observer: tally.observer)
         let time = seconds(start)
-        requests.cancel()
         let values = tally.values
         var line = "seconds=\(time) content=\(values.content) wire=\(values.wire) dedupe=\(values.deduplicated)"
         line += " resume=\(values.resumed) \(usage())"
-        let times = try await requests.value.sorted()
-        if !times.isEmpty {
-            let last = times.count - 1
-            line += String(
-                format: " asked=%d p50=%.3f p99=%.3f worst=%.3f", times.count, times[last / 2] * 1_000,
-                times[last * 99 / 100] * 1_000, times[last] * 1_000)
-        }
         while try !store.unsyncedLayers().isEmpty { try await Task.sleep(for: .milliseconds(10)) }
         print(line + " durable=\(seconds(start))")
         await links.stop()
-    }
-
-    /// Sends small requests one at a time until cancelled, and returns their round-trip times in seconds.
-    private static func smallRequests(_ links: PeerLinks, to address: PeerAddress) async throws -> [Double] {
-        let stream = try await links.open("echo", to: address, expecting: nil)
-        var times: [Double] = []
-        while !Task.isCancelled {
-            let start = ContinuousClock.now
-            do {
-                try await stream.send([1, 2, 3, 4, 5, 6, 7, 8])
-                _ = try await stream.receive()
-            } catch is CancellationError { break }
-            times.append((ContinuousClock.now - start).inSeconds)
-        }
-        return times
     }
 
     /// Returns the CPU seconds of this process and its peak RSS in MB.

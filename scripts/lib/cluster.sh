@@ -246,23 +246,21 @@ unpack_image() {
     done
 }
 
-# make_bundle DIR [ARGUMENT...]: writes a minimal OCI config for DIR/rootfs, with the image's command or the arguments.
+# make_bundle DIR: writes a minimal OCI config for DIR/rootfs, with the image's command.
 make_bundle() {
     local bundle=$1
-    shift
-    jq -n --slurpfile image "$bundle/image.json" --args '
+    jq -n --slurpfile image "$bundle/image.json" '
         ($image[0].config // {}) as $c
         | (["PID", "IPC", "UTS", "mount"] | map({type: (ascii_downcase)})) as $namespaces
         | { ociVersion: "1.0.2", root: {path: "rootfs"}, hostname: "hello",
             process: {
                 user: {uid: 0, gid: 0}, cwd: (if ($c.WorkingDir // "") == "" then "/" else $c.WorkingDir end),
                 env: ($c.Env // []), noNewPrivileges: true,
-                args: (if ($ARGS.positional | length) > 0 then $ARGS.positional
-                       else ($c.Entrypoint // []) + ($c.Cmd // []) end) },
+                args: (($c.Entrypoint // []) + ($c.Cmd // [])) },
             mounts: [
                 {destination: "/proc", type: "proc", source: "proc"},
                 {destination: "/dev", type: "tmpfs", source: "tmpfs", options: ["nosuid", "mode=755"]} ],
-            linux: {namespaces: $namespaces} }' "$@" >"$bundle/config.json"
+            linux: {namespaces: $namespaces} }' >"$bundle/config.json"
 }
 
 # Runs a bundle with crun. crun 1.8 refuses a machine with cgroup v1 beside a v2 hierarchy that has
