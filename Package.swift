@@ -371,9 +371,9 @@ let package = Package(
             "Simulation", in: "Tools",
             ["CacheMap", "ClusterKeys", "ClusterModel", "GoFormats", "Gossip", "OCI", "ReplicatedState"], settings: core
         ),
-        tool("LinkBenchmark", in: "Benchmarks", ["ClusterModel", "Sodium", "Wire", logging]),
+        tool("LinkBenchmark", in: "Benchmarks/node", ["ClusterModel", "Sodium", "Wire", logging]),
         tool(
-            "TransferBench", in: "Benchmarks",
+            "TransferBench", in: "Benchmarks/transfer",
             ["ClusterModel", "OCI", "Snapshots", "Sodium", "Transfer", "Wire", logging]),
 
         // Tests.

@@ -18,11 +18,10 @@ import sys
 import tempfile
 import time
 from pathlib import Path
-from typing import cast
 
-from daemon import SCRIPTS, run
-from images import REGISTRY, start, start_registry
-from scheduler import Link
+from images import REGISTRY, start_registry
+from link import Link
+from processes import SCRIPTS, run, start
 
 SIDES = ["peerbuild", "buildkitd"]
 # Each has its own address, because a builder mounts a blob that it has already pushed to the same host.
@@ -72,7 +71,7 @@ class Bench:
         self.context.mkdir()
         link = Link(work, stack)
         link.shape(10_000, options.milliseconds)
-        self.enter = cast(dict[str, list[str]], link.enter)
+        self.enter = link.enter
         for enter in self.enter.values():
             # The usual first buffer holds only two of this link's packets, and the window would take seconds to grow.
             run(*enter, "sysctl", "net.ipv4.tcp_rmem=4096 8388608 33554432")

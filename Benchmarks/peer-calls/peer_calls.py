@@ -21,7 +21,7 @@ import threading
 import time
 from pathlib import Path
 
-from daemon import SCRIPTS, run
+from processes import SCRIPTS, run
 
 # The share of the builds of each kind.
 KINDS = {"plain": 0.5, "mount": 0.2, "saved": 0.1, "scope": 0.1, "no-cache": 0.1}

@@ -4,27 +4,18 @@ import hashlib
 import io
 import json
 import os
-import subprocess
 import sys
 import tarfile
 import urllib.request
 from pathlib import Path
 
-from daemon import run, wait_for
+from processes import output, run, start
 
 TREES = ["/usr/include", "/usr/lib", "/usr/bin", "/usr/share"]
 # The shares of the image's size: three layers of the base image, and one that the builders make from the first.
 BASE_SHARES = [0.1, 0.4, 0.4]
 REGISTRY = "127.0.0.1:5000"
 OCI = "application/vnd.oci.image."
-
-
-def output(*command):
-    return subprocess.check_output([str(word) for word in command])
-
-
-def succeeds(*command):
-    return subprocess.run(command, capture_output=True).returncode == 0
 
 
 def regular_files():
@@ -76,18 +67,6 @@ def make_base(layout, megabytes):
     write_layout(layout, base_layers(megabytes), {"Cmd": ["none"]})
 
 
-def start(stack, log, command, *probe):
-    """Starts a server that runs until `stack` closes, and waits until the command `probe` succeeds."""
-    with open(log, "w") as file:
-        process = subprocess.Popen([str(word) for word in command], stdout=file, stderr=file)
-    stack.callback(process.wait)
-    stack.callback(process.terminate)
-    wait_for(lambda: process.poll() is not None or succeeds(*probe), f"the start of {log.stem}")
-    if process.poll() is not None:
-        sys.exit(f"bench: {log.stem} did not start:\n{log.read_text()[-2000:]}")
-    return process
-
-
 def start_registry(stack, work):
     """Starts docker-registry, which logs to registry.log."""
     (work / "registry.yml").write_text(json.dumps({
@@ -108,8 +87,3 @@ def manifest_of(repository, tag):
         "Accept": f"{OCI}manifest.v1+json, application/vnd.docker.distribution.manifest.v2+json"})
     with urllib.request.urlopen(request, timeout=60) as response:
         return json.load(response)
-
-
-def memory_megabytes(process):
-    """Resident memory without mapped files, which the kernel can drop."""
-    return int(Path(f"/proc/{process.pid}/status").read_text().split("RssAnon:")[1].split()[0]) * 1024 / 1e6

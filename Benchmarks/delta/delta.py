@@ -21,8 +21,8 @@ from pathlib import Path
 
 import images
 import inputs
-from daemon import run
 from images import REGISTRY
+from processes import run, start
 
 UV = "uv==0.9.5"
 ENVIRONMENT = inputs.BASE_WHEELS + inputs.APP_WHEELS + inputs.MORE_WHEELS + ["jaxlib==0.6.0"]
@@ -77,7 +77,7 @@ class Bench:
         self.missed = False
 
     def start(self, name, command, *probe):
-        return images.start(self.stack, self.work / f"{name}.log", command, *probe)
+        return start(self.stack, self.work / f"{name}.log", command, *probe)
 
     def start_docker(self):
         options, work = self.options, self.work
@@ -120,9 +120,9 @@ class Bench:
                     if "COPY commit" in vertex["name"] and vertex.get("completed"))
         pushed = loopback_bytes()
         run("docker", "pull", name)
-        found = images.output("docker", "run", "--rm", "--network", "none", name, "sh", "-c", "cat /commit; ls /env")
+        found = run("docker", "run", "--rm", "--network", "none", name, "sh", "-c", "cat /commit; ls /env").stdout
         seconds, pulled = time.time() - began, loopback_bytes()
-        if not found.startswith(requirements.name.encode()) or found.count(b".dist-info") != len(requirements.read_text().split()):
+        if not found.startswith(requirements.name) or found.count(".dist-info") != len(requirements.read_text().split()):
             sys.exit(f"bench: {name} does not have the packages of {requirements}")
         layers = images.manifest_of(f"http://{REGISTRY}/v2/{row.name}{side}", "latest")["layers"]
         return (pushed - before) / 1e6, (pulled - pushed) / 1e6, seconds, sum(layer["size"] for layer in layers) / 1e6

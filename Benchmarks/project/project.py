@@ -20,10 +20,9 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from ci import OURS, PRINT_CLOCK, Bench, Kind, clock_readings, option_parser, print_header, push_flags, resource_usage
-from daemon import run, wait_for
-from images import start
+from daemons import OURS, PRINT_CLOCK, Bench, Kind, clock_readings, option_parser, print_header, push_flags, resource_usage
 from inputs import OTHER_PROJECTS, PROJECT_PACKAGES, PROJECT_WHEELS, SMALL_WHEELS, copy_sources, make_inputs, make_project
+from processes import run, start, wait_for
 
 # Steps cannot reach the loopback addresses of their node.
 SERVER = "198.51.100.1"

@@ -27,10 +27,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from ci import OURS, THEIRS, Bench, Kind, option_parser, print_header, push_flags
-from daemon import run
+from daemons import OURS, THEIRS, Bench, Kind, option_parser, print_header, push_flags
 from images import push_layout
 from mount_projects import PROJECTS, SERVER, Mirror, commit, make_projects
+from processes import run
 
 JOBS = 8
 COMMIT_MACHINES, COMMITS_PER_REPLACEMENT = 4, 10

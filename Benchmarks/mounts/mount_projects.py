@@ -15,9 +15,9 @@ import tomllib
 import zipfile
 from pathlib import Path
 
-from daemon import run
 from images import write_layout
 from inputs import download, layer, unpack
+from processes import run
 
 # Steps cannot reach the loopback addresses of their node.
 SERVER = "198.51.100.1"
