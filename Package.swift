@@ -136,7 +136,7 @@ let package = Package(
         // Encrypted connections between nodes.
         target("ClusterKeys", in: "Sources/Transport", ["ClusterModel"], settings: core),
         target("ReplicatedState", in: "Sources/Transport", ["ClusterModel", "OCI"], settings: core),
-        target("Sodium", in: "Sources/Transport", ["ClusterKeys", "ClusterModel", "CSodium", "GoFormats"]),
+        target("Sodium", in: "Sources/Transport", ["ClusterKeys", "ClusterModel", "CSodium", "Files", "GoFormats"]),
         target(
             "Wire", in: "Sources/Transport",
             [
@@ -165,6 +165,7 @@ let package = Package(
         target(
             "ContentStore", in: "Sources/Storage", ["CDeflate", "COpenSSL", "ClusterModel", "Files", "OCI", "Tasks"]),
         target("ImageDiff", in: "Sources/Storage", ["Archive", "Files", "OCI", "Registry", "Transfer"]),
+        target("LayerTransfer", in: "Sources/Storage", ["OCI"]),
         target(
             "Registry", in: "Sources/Storage",
             ["ClusterModel", "GoFormats", "HTTP", "Interfaces", "IPAddresses", "OCI", "TextFiles", logging]),
@@ -175,7 +176,7 @@ let package = Package(
         // Frontends, sources and exporters.
         target(
             "DockerfileFrontend", in: "Sources/Frontend",
-            ["GoFormats", "IPAddresses", "LLB", "OCI", "PathPatterns", protobuf]),
+            ["GoFormats", "IPAddresses", "LLB", "OCI", "PathPatterns", "Tasks", protobuf]),
         target(
             "GitSource", in: "Sources/Source",
             [

@@ -1,4 +1,5 @@
 internal import Archive
+internal import LayerTransfer
 internal import Snapshots
 package import Transfer
 

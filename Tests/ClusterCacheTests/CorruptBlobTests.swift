@@ -185,7 +185,8 @@ struct CorruptBlobTests {
     @Test func `a download is abandoned only when its last follower has left`() async throws {
         try await Bench.with { bench in
             let download = try BlobDownload(
-                bench.blob(seed: 8).descriptor, origin: .init(source: .registry([])), into: bench.puller.parts.blobs)
+                bench.blob(seed: 8).descriptor, origin: .init(source: .registry([])), into: bench.puller.parts.blobs,
+                chargedTo: .node)
             defer { download.end(.success(())) }
             let wasAbandoned = try await download.follow(in: .root) {
                 download.leave()

@@ -104,7 +104,7 @@ final class GarbageCollectorTests: Sendable {
         await collector.reclaimSpace(for: 1_000 * Self.megabyte)
         let limit = await collector.stepLimit
         let account = collector.account(of: try #require(CacheScope("shop/main/pr-1")))
-        let write = DiskWrite.$account.withValue(account) { DiskWrite() }
+        let write = DiskWrite(chargedTo: account)
         var ledger: DiskLedger { collector.ledger.withLock(\.self) }
         for megabytes: Int64 in [600, 500] {
             disk.written.withLock { $0 = megabytes * Self.megabyte }

@@ -28,7 +28,7 @@ struct LayerFetcherTests {
     private func layer(
         _ name: String, bytes: Int = 300_000, at node: Node, over chain: LayerChain = .scratch
     ) throws -> LayerChain {
-        let work = try node.parts.snapshots.prepare(over: chain)
+        let work = try node.parts.snapshots.prepare(over: chain, chargedTo: nil)
         try Data(repeating: 7, count: bytes).write(to: URL(fileURLWithPath: work.path + "/" + name))
         return chain.appending(try #require(try node.parts.snapshots.commit(work)))
     }
@@ -197,7 +197,7 @@ struct LayerFetcherTests {
             let prefetcher = Prefetcher(fetcher, jobs: node.jobs)
             let reading = SnapshotSelection(
                 tree: Assignment.Input(chain: chain, holders: [.node(holder.selfID)]), selections: nil)
-            prefetcher.add([reading])
+            prefetcher.add([reading], chargedTo: nil)
             try await TestCluster.wait("it comes early") { dialer.count(of: .layer) == 1 }
 
             let known = node.executor
@@ -228,7 +228,7 @@ struct LayerFetcherTests {
             let dialer = RecordingDialer(node.cluster)
             let prefetcher = Prefetcher(fetcher(of: node, dialer, period: .seconds(8)), jobs: node.jobs)
             let input = Assignment.Input(chain: chain, holders: [.node(holder.selfID)])
-            prefetcher.add([SnapshotSelection(tree: input, selections: nil)])
+            prefetcher.add([SnapshotSelection(tree: input, selections: nil)], chargedTo: nil)
             var moved = TransferredBytes()
             try await TestCluster.wait("it has come") {
                 moved = prefetcher.takeStats(chain)

@@ -66,7 +66,7 @@ struct ScrubTests {
             let node = cluster.nodes[0]
             let (snapshots, blobs) = (node.parts.snapshots, node.parts.blobs)
             let layers = try (1...3).map { number in
-                let work = try snapshots.prepare(over: .scratch)
+                let work = try snapshots.prepare(over: .scratch, chargedTo: nil)
                 try Data(repeating: UInt8(number), count: size).write(to: URL(fileURLWithPath: work.path + "/file"))
                 return try #require(try snapshots.commit(work)).id
             }

@@ -137,7 +137,7 @@ private final class Directory {
     @Test func `readers get bytes as they arrive, and the last byte of a range only after verification`() async throws {
         let directory = Directory()
         let store = try ContentStore(root: directory.path)
-        let file = try GrowingBlob(Self.digest, in: store)
+        let file = try GrowingBlob(Self.digest, in: store, chargedTo: nil)
         async let first = file.bytes(at: 0, count: 2)
         try file.write([1, 2, 3])
         #expect(try await first == [1, 2])
@@ -154,7 +154,7 @@ private final class Directory {
         let store = try ContentStore(root: directory.path)
         let stream = GrowingBlob.Stream(of: Self.digest, in: store)
         defer { stream.close() }
-        let file = try GrowingBlob(Self.digest, in: store)
+        let file = try GrowingBlob(Self.digest, in: store, chargedTo: nil)
         var buffer = [UInt8](repeating: 0, count: 9)
         try file.write([1, 2, 4])
         #expect(try buffer.withUnsafeMutableBytes { try stream.read(into: $0) } == 3)

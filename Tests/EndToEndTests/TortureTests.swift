@@ -144,7 +144,7 @@ extension EndToEnd {
         private static func dump(_ node: TestNode, _ workspace: Workspace) async throws -> String {
             let file = workspace.path + "/dump-\(node.name)"
             let store = try SnapshotStore(root: node.root + "/snapshots")
-            let view = try store.view(of: LayerChain(layers(of: node).map(store.descriptor)))
+            let view = try store.view(of: LayerChain(layers(of: node).map(store.descriptor)), chargedTo: nil)
             defer { view.release() }
             let script = """
                 set -euo pipefail; export LC_ALL=C

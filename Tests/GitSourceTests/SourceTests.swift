@@ -50,7 +50,8 @@ import Testing
             build.scope = scope
             let context = OperationContext(session: session, build: build)
             let revision = try await source.resolve(request, context: context)
-            let view = try snapshots.view(of: try await source.tree(request, revision, context: context))
+            let view = try snapshots.view(
+                of: try await source.tree(request, revision, context: context), chargedTo: nil)
             defer { view.release() }
             var files: [String: String] = [:]
             for path in try FileManager.default.subpathsOfDirectory(atPath: view.path) where !path.hasPrefix(".git/") {
@@ -377,7 +378,8 @@ import Testing
                 attributes: ["git.fullurl": repository.url, "git.checkoutbundle": "true"])
             let context = OperationContext(session: Session())
             let revision = try await node.source.resolve(request, context: context)
-            let view = try node.snapshots.view(of: try await node.source.tree(request, revision, context: context))
+            let view = try node.snapshots.view(
+                of: try await node.source.tree(request, revision, context: context), chargedTo: nil)
             defer { view.release() }
             let digest = String(repeating: "b", count: 64)
             try FileManager.default.copyItem(atPath: view.path + "/bundle", toPath: node.directory + "/" + digest)

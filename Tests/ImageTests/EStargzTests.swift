@@ -44,7 +44,7 @@ import Testing
     @Test func `every estargz chunk can be read and verified independently`() async throws {
         try await ImageFixture.with { node in
             let large = Data(repeating: 7, count: 4 << 20) + Data("tail".utf8)
-            let work = try node.snapshots.prepare(over: .scratch)
+            let work = try node.snapshots.prepare(over: .scratch, chargedTo: nil)
             for (name, data) in ["empty": Data(), "large": large, "small": Data("small".utf8)] {
                 try data.write(to: URL(fileURLWithPath: work.path + "/" + name))
             }

@@ -13,7 +13,7 @@ import Testing
 @Suite struct GzipSectionTests {
     /// Packs 200 files of 100 kB, of which the sixth has `growth` more bytes.
     private static func pack(growth: Int, level: Int = 1, at node: ImageFixture) async throws -> ImageWriter.Blob {
-        let work = try node.snapshots.prepare(over: .scratch)
+        let work = try node.snapshots.prepare(over: .scratch, chargedTo: nil)
         let time = [FileAttributeKey.modificationDate: Date(timeIntervalSince1970: 1_600_000_000)]
         for number in 0..<200 {
             let path = work.path + "/file\(number + 100)"

@@ -55,7 +55,7 @@ import Testing
             #expect(first == second)
             #expect(server.requests.map { $0.header("If-None-Match") } == [nil, "\"1\""])
             #expect(server.requests.map(\.method) == ["GET", "HEAD"])
-            let view = try node.snapshots.view(of: first)
+            let view = try node.snapshots.view(of: first, chargedTo: nil)
             defer { view.release() }
             #expect(try FileManager.default.contentsOfDirectory(atPath: view.path) == ["file.txt"])
             let path = view.path + "/file.txt"

@@ -128,7 +128,7 @@ final class ImageFixture: Sendable {
 
     /// Returns `chain` with another layer that adds `/app/hello`.
     func addingLayer(to chain: LayerChain, text: String = "hello") throws -> LayerChain {
-        let work = try snapshots.prepare(over: chain)
+        let work = try snapshots.prepare(over: chain, chargedTo: nil)
         let directory = work.path + "/app"
         let time = [FileAttributeKey.modificationDate: Date(timeIntervalSince1970: 1_600_000_000)]
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)

@@ -38,7 +38,7 @@ import Testing
                 })
             #expect(chain.layers.map(\.diffID) == base.diffIDs)
             #expect(chain.layers.map { $0.blob?.digest } == base.layers.map(\.digest))
-            let view = try node.snapshots.view(of: chain)
+            let view = try node.snapshots.view(of: chain, chargedTo: nil)
             defer { view.release() }
             #expect(try String(contentsOfFile: view.path + "/etc/release", encoding: .utf8) == "new")
             #expect(!FileManager.default.fileExists(atPath: view.path + "/etc/gone"))

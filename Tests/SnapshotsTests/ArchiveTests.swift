@@ -59,7 +59,7 @@ internal import Transfer
         let expected = output(
             "cd \(path)/t; find . -mindepth 1 -printf '%P %y %m %U %G %Ts %l %n\\n' | sed 's/ [0-9]*$//' | sort; cat a s | sha256sum"
         )
-        let view = try store.snapshots.view(of: LayerChain([layer]))
+        let view = try store.snapshots.view(of: LayerChain([layer]), chargedTo: nil)
         let actual = output(
             "cd \(view.path); find . -mindepth 1 -printf '%P %y %m %U %G %Ts %l %n\\n' | sed 's/ [0-9]*$//' | sort; cat a s | sha256sum"
         )
@@ -84,7 +84,7 @@ internal import Transfer
             tar --format=\(form) --sparse -cf s.tar s
             """)
         let layer = try await store.archives.importLayer(tar: Bytes(readFile(store.root + "/s.tar")))
-        let view = try store.snapshots.view(of: LayerChain([layer]))
+        let view = try store.snapshots.view(of: LayerChain([layer]), chargedTo: nil)
         #expect(output("cmp \(store.root)/s \(view.path)/s && echo same") == "same\n")
     }
 
@@ -99,7 +99,7 @@ internal import Transfer
         second.linkName = Array("a".utf8)
         let archive = TarWriter.header(first) + TarWriter.header(second) + TarWriter.endMark
         let layer = try await store.archives.importLayer(tar: Bytes(archive))
-        let view = try store.snapshots.view(of: LayerChain([layer]))
+        let view = try store.snapshots.view(of: LayerChain([layer]), chargedTo: nil)
         // containerd 1.6.20 and buildah 1.28.2 do the same; umoci 0.4.7 and GNU tar 1.34 use the first name's header.
         #expect(output("cd \(view.path); stat -c '%a %u:%g %Y %h' a b") == "640 8:9 10 2\n640 8:9 10 2\n")
         #expect(output("getfattr --only-values -n user.k \(view.path)/b") == "v")
@@ -110,7 +110,7 @@ internal import Transfer
         // `umoci insert` 0.4.7 writes layers without padding and end marker. containerd and podman accept them.
         let archive = member("f", .file, content: Array("text".utf8)).prefix(516)
         let layer = try await store.archives.importLayer(tar: Bytes(Array(archive)))
-        let view = try store.snapshots.view(of: LayerChain([layer]))
+        let view = try store.snapshots.view(of: LayerChain([layer]), chargedTo: nil)
         #expect(output("cat \(view.path)/f") == "text")
     }
 
@@ -144,7 +144,7 @@ internal import Transfer
         func names(_ path: String) -> String {
             output("cd \(path); find . -mindepth 1 -printf '%P %y %m %U %G %l\\n' | sort")
         }
-        let view = try store.snapshots.view(of: chain)
+        let view = try store.snapshots.view(of: chain, chargedTo: nil)
         #expect(names(store.root + "/bundle/rootfs") == names(view.path))
     }
 
@@ -155,7 +155,7 @@ internal import Transfer
             member("tmp/x", .file, content: [65]) + member("lib/y", .file, content: [66])
             + member("g", .hardlink, link: "f") + TarWriter.endMark
         let layer = try await store.archives.importLayer(tar: Bytes(archive), over: base)
-        let view = try store.snapshots.view(of: base.appending(layer))
+        let view = try store.snapshots.view(of: base.appending(layer), chargedTo: nil)
         #expect(
             output("cd \(view.path); stat -c '%a %F' tmp lib; cat usr/lib/y g; stat -c '%u:%g' g")
                 == "1777 directory\n777 symbolic link\nB1\n5:6\n")
@@ -232,7 +232,7 @@ internal import Transfer
             member("d/new", .file) + member(".wh.d", .file) + member("e/x", .file) + member("e/.wh..wh..opq", .file)
             + member("e/.wh.b", .file) + member(".wh.f", .file) + member(".wh..wh.plnk", .directory) + TarWriter.endMark
         let layer = try await store.archives.importLayer(tar: Bytes(archive), over: base)
-        let view = try store.snapshots.view(of: base.appending(layer))
+        let view = try store.snapshots.view(of: base.appending(layer), chargedTo: nil)
         #expect(output("cd \(view.path); find . -mindepth 1 | sort") == "./d\n./d/new\n./e\n./e/x\n")
         // Deletions are listed individually, because the layer may be applied to another tree.
         let entries = try store.snapshots.manifest(of: layer.id).entries

@@ -47,8 +47,10 @@ internal import Transfer
     @Test func `a derived layer shares no file with its origin`() throws {
         let store = try TestStore()
         let (lower, upper) = (try store.layer("echo 1 > old"), try store.layer("echo 2 > new"))
-        for chain in [try DerivedSnapshots(in: store.snapshots).diff(lower: lower, upper: upper), upper] {
-            let view = try store.snapshots.view(of: chain)
+        for chain in [
+            try DerivedSnapshots(in: store.snapshots, chargedTo: nil).diff(lower: lower, upper: upper), upper,
+        ] {
+            let view = try store.snapshots.view(of: chain, chargedTo: nil)
             #expect(output("stat -c %h \(view.path)/new") == "1\n")
         }
     }

@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import LayerTransfer
 internal import OCI
 internal import Synchronization
 internal import Testing
@@ -25,7 +26,7 @@ internal import Transfer
             i=0; while [ $i -lt 20 ]; do head -c 20000 /dev/urandom > small$i; i=$((i + 1)); done
             """)
         _ = try await transfer(old.layers[0].id, from: holder.snapshots, to: puller.puller)
-        let view = try holder.snapshots.view(of: old)
+        let view = try holder.snapshots.view(of: old, chargedTo: nil)
         let new = try holder.layer(
             """
             cp -a \(view.path)/. .; i=0
@@ -46,7 +47,7 @@ internal import Transfer
         let layer = versions.new.layers[0].id
         let tally = PullTally()
         try await versions.puller.puller.pull(
-            layer, from: [memoryHolder(1, layer, versions.holder.snapshots)], observer: tally.observer)
+            layer, from: [memoryHolder(1, layer, versions.holder.snapshots)], observer: tally.observer, chargedTo: nil)
         expectSame(try versions.puller.dump(versions.new), try versions.holder.dump(versions.new))
         // 30 ranges of 4 KiB and 21 of a few bytes, each with a piece on either side, plus the new file.
         #expect(tally.values.content < 50_000 + 30 * 10_000 + 21 * 8_000, "\(tally.values)")
@@ -62,7 +63,8 @@ internal import Transfer
         let part = try PartialLayer(of: whole, footprint)
         let tally = PullTally()
         try await versions.puller.puller.pull(
-            part, from: [memoryHolder(1, whole.id, versions.holder.snapshots)], observer: tally.observer)
+            part, from: [memoryHolder(1, whole.id, versions.holder.snapshots)], observer: tally.observer, chargedTo: nil
+        )
         #expect(try versions.puller.inspector.verify(part.manifest.id).isEmpty)
         #expect(tally.values.content < 30 * 10_000, "\(tally.values)")
     }
@@ -79,7 +81,7 @@ internal import Transfer
             """)
         let tally = PullTally()
         try await versions.puller.puller.pull(
-            layer, from: [memoryHolder(1, layer, versions.holder.snapshots)], observer: tally.observer)
+            layer, from: [memoryHolder(1, layer, versions.holder.snapshots)], observer: tally.observer, chargedTo: nil)
         expectSame(try versions.puller.dump(versions.new), try versions.holder.dump(versions.new))
         #expect(tally.values.liars.isEmpty)
     }
@@ -94,7 +96,7 @@ internal import Transfer
             head -c 4500000 /dev/urandom | base64 -w0 > v1.9/libx-57aca189.so.6
             """)
         _ = try await transfer(old.layers[0].id, from: holder.snapshots, to: puller.puller)
-        let view = try holder.snapshots.view(of: old)
+        let view = try holder.snapshots.view(of: old, chargedTo: nil)
         defer { view.release() }
         let from = view.path
         let new = try holder.layer(
@@ -109,7 +111,7 @@ internal import Transfer
             else { return message }
             return fault == "a damaged patch" ? message.dropLast() + [message[message.count - 1] ^ 1] : nil
         }
-        try await puller.puller.pull(layer, from: [source], observer: tally.observer)
+        try await puller.puller.pull(layer, from: [source], observer: tally.observer, chargedTo: nil)
         expectSame(try puller.dump(new), try holder.dump(new))
         #expect(tally.values.liars.isEmpty)
         if fault.isEmpty { #expect(tally.values.wire < 1_500_000, "\(tally.values)") }
@@ -120,12 +122,13 @@ internal import Transfer
         let (holder, puller) = (try TestStore(), try TestStore())
         let old = try holder.layer("seq 9999 > LICENSE; head -c 4500000 /dev/urandom | base64 -w 500 > program")
         _ = try await transfer(old.layers[0].id, from: holder.snapshots, to: puller.puller)
-        let view = try holder.snapshots.view(of: old)
+        let view = try holder.snapshots.view(of: old, chargedTo: nil)
         defer { view.release() }
         let from = view.path
         let new = try holder.layer("cp \(from)/LICENSE .; sed \"s/^/$(printf %0500d 0)/\" \(from)/program > program")
         let (layer, tally) = (new.layers[0].id, PullTally())
-        try await puller.puller.pull(layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: tally.observer)
+        try await puller.puller.pull(
+            layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: tally.observer, chargedTo: nil)
         expectSame(try puller.dump(new), try holder.dump(new))
         #expect(tally.values.wire < 600_000, "\(tally.values)")
     }
@@ -158,7 +161,7 @@ internal import Transfer
             default: return message
             }
         }
-        try await versions.puller.puller.pull(layer, from: [holder], observer: tally.observer)
+        try await versions.puller.puller.pull(layer, from: [holder], observer: tally.observer, chargedTo: nil)
         expectSame(try versions.puller.dump(versions.new), try versions.holder.dump(versions.new))
         #expect(outlines.value.load(ordering: .relaxed) > 0)
         if what == "nothing" { #expect(tally.values.liars.isEmpty && tally.values.content > 1_000_000) }

@@ -4,6 +4,7 @@ internal import OCI
 internal import Testing
 internal import Transfer
 
+@testable internal import LayerTransfer
 @testable internal import Snapshots
 
 /// Large pulled layers, which are used before they are synced.
@@ -13,7 +14,7 @@ internal import Transfer
         let chain = try holder.layer(
             "for i in $(seq \(files)); do echo $i > f$i; done; head -c 300000 /dev/urandom > big")
         let layer = chain.layers[0].id
-        try await puller.puller.pull(layer, from: [memoryHolder(1, layer, holder.snapshots)])
+        try await puller.puller.pull(layer, from: [memoryHolder(1, layer, holder.snapshots)], chargedTo: nil)
         try await becomesDurable(puller.snapshots)
         return (holder, puller, layer)
     }
@@ -55,7 +56,7 @@ internal import Transfer
         #expect(!torn.contains(layer))
         let tally = PullTally()
         try await LayerPuller(into: torn).pull(
-            layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: tally.observer)
+            layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: tally.observer, chargedTo: nil)
         #expect(try LayerInspector(of: torn).verify(layer).isEmpty)
         #expect(tally.values.resumed > 0 && tally.values.content > 0, "\(tally.values)")
         try await becomesDurable(torn)
@@ -67,8 +68,8 @@ internal import Transfer
             let chain = try holder.layer("for i in $(seq \(files)); do echo $i > f$i; done")
             let layer = chain.layers[0].id
             let manifest = try holder.snapshots.manifest(of: layer)
-            let directory = puller.root + "/staged\(files)"
-            let target = try PulledLayer(manifest, in: directory, of: puller.snapshots)
+            let directory = puller.snapshots.partialPulls.path(of: layer)
+            let target = try PulledLayer(manifest, in: puller.snapshots, chargedTo: nil)
             try target.mark()
             #expect((access(directory + "/layer/unsynced", F_OK) == 0) == isMarked)
         }

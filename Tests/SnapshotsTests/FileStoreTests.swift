@@ -2,6 +2,7 @@ internal import ClusterModel
 internal import Files
 internal import Glibc
 internal import OCI
+internal import Tasks
 internal import Testing
 internal import Transfer
 
@@ -15,7 +16,7 @@ internal import Transfer
         let layers = try ["seq 9999 | tee a > b; ln b twin", "seq 9999 > c; chmod 600 c"].map(store.deduplicated)
         let chain = LayerChain(try layers.map(store.snapshots.descriptor))
         #expect(store.storedFiles == 1)
-        let work = try store.snapshots.prepare(over: chain)
+        let work = try store.snapshots.prepare(over: chain, chargedTo: nil)
         let listing = "ls -A; stat -c %h a b c; stat -c %i a b c | sort -u | wc -l; stat -c %d . a c | uniq | wc -l"
         #expect(output("cd \(work.path); { \(listing); } | xargs") == "a b c twin 1 2 1 3 1\n")
         shell("cd \(work.path); test ! -e .wh.; mkdir .wh.; rmdir .wh.; echo x >> a; chmod 0 c; truncate -s 1 c; : > b")
@@ -43,7 +44,7 @@ internal import Transfer
     func `a new layer keeps a file that it has found, even during a collection`(isDuring: Bool, isSealed: Bool) throws {
         let store = try TestStore()
         let old = try store.snapshots.manifest(of: store.layer("printf 1 > a").layers[0].id)
-        let (files, staged) = (store.snapshots.files, try StagedLayer(in: store.snapshots))
+        let (files, staged) = (store.snapshots.files, try StagedLayer(in: store.snapshots, chargedTo: nil))
         try store.snapshots.remove(old.id)
         files.release(files.keys(of: old))
         if !isDuring { _ = try staged.add([0x31]) }
@@ -79,7 +80,7 @@ internal import Transfer
         let chain = try store.layer("echo 1 > a")
         let before = try store.dump(chain)
         shell("cp -r \(store.root)/store \(store.root)/copy")
-        let view = try SnapshotStore(root: store.root + "/copy").view(of: chain)
+        let view = try SnapshotStore(root: store.root + "/copy").view(of: chain, chargedTo: .node)
         defer { view.release() }
         expectSame(treeDump(view.path), before)
     }

@@ -5,6 +5,7 @@ internal import Synchronization
 internal import Testing
 internal import Transfer
 
+@testable internal import LayerTransfer
 @testable internal import Snapshots
 
 /// Busy holders, and peers that stall.
@@ -37,7 +38,8 @@ internal import Transfer
         try await withThrowingTaskGroup(of: Void.self) { group in
             for puller in pullers {
                 group.addTask {
-                    try await puller.puller.pull(layer, from: [busy.holder(1)], observer: tally.observer)
+                    try await puller.puller.pull(
+                        layer, from: [busy.holder(1)], observer: tally.observer, chargedTo: nil)
                 }
             }
             group.addTask { try await busy.release(after: Self.limits.idleTimeout * 3 / 2, streams: 2) }
@@ -58,7 +60,7 @@ internal import Transfer
         }
         let tally = PullTally()
         let failure = await #expect(throws: PullFailure.self) {
-            try await puller.puller.pull(layer, from: [frozen], observer: tally.observer)
+            try await puller.puller.pull(layer, from: [frozen], observer: tally.observer, chargedTo: nil)
         }
         #expect(failure?.reason == "\(TransferError.stalled(Self.limits))")
         #expect(tally.values.failed == [1] && tally.values.liars.isEmpty)
@@ -72,7 +74,8 @@ internal import Transfer
         // This holder is never released, so its share comes from the other one.
         let busy = BusyHolder(layer, holder.snapshots)
         try await puller.puller.pull(
-            layer, from: [busy.holder(1), memoryHolder(2, layer, holder.snapshots)], observer: tally.observer)
+            layer, from: [busy.holder(1), memoryHolder(2, layer, holder.snapshots)], observer: tally.observer,
+            chargedTo: nil)
         expectSame(try puller.dump(chain), try holder.dump(chain))
         #expect(tally.values.given == [2: 1 << 20] && tally.values.failed.isEmpty && tally.values.liars.isEmpty)
     }
@@ -87,7 +90,7 @@ internal import Transfer
             return TransferMessage.pack(pack).encoded()
         }
         let failure = await #expect(throws: PullFailure.self) {
-            try await puller.puller.pull(layer, from: [repeating], observer: tally.observer)
+            try await puller.puller.pull(layer, from: [repeating], observer: tally.observer, chargedTo: nil)
         }
         #expect(failure?.reason.contains("an unrequested pack 0") == true, "\(failure?.reason ?? "")")
         #expect(tally.values.liars == [1])
@@ -104,7 +107,7 @@ internal import Transfer
             return TransferMessage.waiting.encoded()
         }
         await #expect(throws: PullFailure.self) {
-            try await puller.puller.pull(layer, from: [late], observer: tally.observer)
+            try await puller.puller.pull(layer, from: [late], observer: tally.observer, chargedTo: nil)
         }
         #expect(tally.values.liars == [1])
     }

@@ -12,7 +12,7 @@ internal import Transfer
     private static let links = "mkdir d; ln -s d s; ln -P s t; mkfifo p; ln p q; mknod m c 1 3; ln m n"
 
     private func expectLinks(in chain: LayerChain, of store: TestStore) throws {
-        let view = try store.snapshots.view(of: chain)
+        let view = try store.snapshots.view(of: chain, chargedTo: nil)
         defer { view.release() }
         #expect(
             output("cd \(view.path); stat -c '%h %F' n q t") == "2 character special file\n2 fifo\n2 symbolic link\n")

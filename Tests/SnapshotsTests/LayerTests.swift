@@ -93,7 +93,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         let base = try store.layer("chmod 711 .; setfattr -n user.r -v 1 .; echo 1 > a")
         let top = try store.layer(over: base, "echo 2 > b")
         for chain in [base, top] {
-            let view = try store.snapshots.view(of: chain)
+            let view = try store.snapshots.view(of: chain, chargedTo: nil)
             defer { view.release() }
             #expect(output("stat -c %a '\(view.path)'; getfattr --only-values -n user.r '\(view.path)'") == "711\n1")
         }
@@ -104,7 +104,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         let base = try store.layer("chmod 777 .; chown 7:7 .; setfattr -n user.r -v 1 .")
         let top = try #require(try store.layer(over: base, "echo 2 > b").layers.last)
         for below in [[], try store.layer("echo 1 > a").layers] {
-            let view = try store.snapshots.view(of: LayerChain(below + [top]))
+            let view = try store.snapshots.view(of: LayerChain(below + [top]), chargedTo: nil)
             defer { view.release() }
             #expect(output("stat -c '%a %u %Y' '\(view.path)'; getfattr -d '\(view.path)'") == "755 0 0\n")
         }
@@ -116,7 +116,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         for number in 0..<200 {
             chain = try store.layer(over: chain, "echo \(number) > f\(number); echo \(number) > last")
         }
-        let view = try store.snapshots.view(of: chain)
+        let view = try store.snapshots.view(of: chain, chargedTo: nil)
         defer { view.release() }
         #expect(output("ls '\(view.path)' | wc -l; cat '\(view.path)/last' '\(view.path)/f0'") == "201\n199\n0\n")
         #expect(try store.merged(chain) == store.scanned(chain))
@@ -182,7 +182,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         let layer = try store.snapshots.store(scan, SourceHistory()) { false }.id
         let manifest = try store.snapshots.manifest(of: layer)
         #expect(manifest.entries.first == SnapshotStore.defaultRoot)
-        let view = try store.snapshots.view(of: LayerChain([manifest.layerDescriptor]))
+        let view = try store.snapshots.view(of: LayerChain([manifest.layerDescriptor]), chargedTo: nil)
         defer { view.release() }
         let files = view.path
         #expect(throws: SnapshotError.self) { try store.snapshots.importDirectory(files) }
@@ -191,12 +191,12 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
 
     @Test func `a busy snapshot is unmounted lazily`() throws {
         let store = try TestStore()
-        let work = try store.snapshots.prepare(over: .scratch)
+        let work = try store.snapshots.prepare(over: .scratch, chargedTo: nil)
         shell("echo 1 > '\(work.path)/f'")
         let held = open(work.path + "/f", O_RDONLY)
         defer { close(held) }
         #expect(try store.snapshots.commit(work) != nil)
-        let other = try store.snapshots.prepare(over: .scratch)
+        let other = try store.snapshots.prepare(over: .scratch, chargedTo: nil)
         let directory = open(other.path, O_RDONLY | O_DIRECTORY)
         defer { close(directory) }
         store.snapshots.discard(other)
@@ -207,13 +207,13 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
     @Test func `layers in use cannot be removed`() throws {
         let store = try TestStore()
         let chain = try store.layer("echo 1 > f")
-        let view = try store.snapshots.view(of: chain)
+        let view = try store.snapshots.view(of: chain, chargedTo: nil)
         #expect(throws: SnapshotError.self) { try store.snapshots.remove(chain.layers[0].id) }
         view.release()
         view.release()
         try store.snapshots.remove(chain.layers[0].id)
         try store.snapshots.remove(chain.layers[0].id)
         #expect(!store.snapshots.contains(chain.layers[0].id))
-        #expect(throws: SnapshotError.self) { try store.snapshots.view(of: chain) }
+        #expect(throws: SnapshotError.self) { try store.snapshots.view(of: chain, chargedTo: nil) }
     }
 }

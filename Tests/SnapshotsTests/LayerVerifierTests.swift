@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import LayerTransfer
 internal import OCI
 internal import Testing
 internal import Transfer
@@ -81,14 +82,15 @@ internal import Transfer
         _ = try await transfer(layer, from: holder.snapshots, to: store.puller)
         try LayerVerifier(of: store.snapshots).verify(layer)
         try store.damage(layer, Self.overwrite("%large", at: 5_000_000))
-        let work = try store.snapshots.prepare(over: chain)
+        let work = try store.snapshots.prepare(over: chain, chargedTo: nil)
         try await store.inspector.quarantine(layer)
         store.snapshots.discard(work)
         #expect(!store.snapshots.contains(layer))
         #expect(store.snapshots.hasQuarantined(anyOf: [layer], since: 0))
         #expect(!store.snapshots.hasQuarantined(anyOf: [layer], since: store.snapshots.quarantineCount))
         let tally = PullTally()
-        try await store.puller.pull(layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: tally.observer)
+        try await store.puller.pull(
+            layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: tally.observer, chargedTo: nil)
         try LayerVerifier(of: store.snapshots).verify(layer)
         #expect(tally.values.content <= 2 * Int64(FastCDC.chunkBytesMax), "\(tally.values)")
     }

@@ -72,7 +72,7 @@ internal import Transfer
         let over = try store.trees.merge([below, merged])
         let expected = try store.merged(LayerChain(below.layers + chains.flatMap(\.layers)))
         #expect(try store.merged(over).map(\.path) == expected.map(\.path))
-        let view = try store.snapshots.view(of: over)
+        let view = try store.snapshots.view(of: over, chargedTo: nil)
         defer { view.release() }
         let seen = output(
             "cd \(view.path); echo * x/* $(ls d | wc -l) $(cat last d/7) $(test last -ef d/509 && echo linked)")

@@ -2,7 +2,7 @@ internal import ClusterModel
 internal import Testing
 internal import Transfer
 
-@testable internal import Snapshots
+@testable internal import LayerTransfer
 
 /// Verifies the frames built from `PatchSearch`'s matches with zstd's own decoder.
 @Suite struct PatchCoderTests {

@@ -54,7 +54,7 @@ internal import Transfer
             return -1
         }
         let store = try TestStore(disk: disk)
-        let work = try store.snapshots.prepare(over: .scratch)
+        let work = try store.snapshots.prepare(over: .scratch, chargedTo: nil)
         shell("cd \(work.path); \(Self.many)")
         // The failure happens now. Other tests open and close descriptors meanwhile, but none in this store.
         let root = store.snapshots.root

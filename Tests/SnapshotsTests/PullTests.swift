@@ -5,6 +5,7 @@ internal import Synchronization
 internal import Testing
 internal import Transfer
 
+@testable internal import LayerTransfer
 @testable internal import Snapshots
 
 /// Pulls from several holders, including failures.
@@ -27,7 +28,7 @@ internal import Transfer
         let tally = PullTally()
         try await puller.puller.pull(
             layer, from: (0..<3).map { memoryHolder(UInt64($0), layer, holder.snapshots, sent: sent[$0]) },
-            observer: tally.observer)
+            observer: tally.observer, chargedTo: nil)
         expectSame(try puller.dump(chain), try holder.dump(chain))
         #expect(sent.allSatisfy { $0.value.load(ordering: .relaxed) > 500_000 })
         // Every holder contributed.
@@ -44,7 +45,8 @@ internal import Transfer
         try await withThrowingTaskGroup(of: Void.self) { group in
             for layer in chains.map(\.layers[0].id) {
                 group.addTask {
-                    try await pulls.pull(layer, from: [memoryHolder(1, layer, store)], observer: tally.observer)
+                    try await pulls.pull(
+                        layer, from: [memoryHolder(1, layer, store)], observer: tally.observer, chargedTo: nil)
                 }
             }
             try await group.waitForAll()
@@ -68,12 +70,12 @@ internal import Transfer
                     memoryHolder(1, layer, holder.snapshots, sent: sent) { message in
                         sent.value.load(ordering: .relaxed) > whole * Int64(tenth) / 10 ? nil : message
                     }
-                ], observer: cut.observer)
+                ], observer: cut.observer, chargedTo: nil)
         }
         #expect(!puller.snapshots.contains(layer) && cut.values.liars.isEmpty)
         let again = try SnapshotStore(root: puller.root + "/store")
         try await LayerPuller(into: again).pull(
-            layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: rest.observer)
+            layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: rest.observer, chargedTo: nil)
         expectSame(try puller.dump(chain), try holder.dump(chain))
         // Every complete pack was kept. As when a connection ends, the data in flight is lost: one open pack and the
         // window.
@@ -95,7 +97,7 @@ internal import Transfer
                 memoryHolder(1, layer, holder.snapshots, sent: sent) {
                     sent.value.load(ordering: .relaxed) > 9_000_000 ? nil : $0
                 }
-            ])
+            ], chargedTo: nil)
         let manifest = try holder.snapshots.manifest(of: layer)
         let names = ["big", "many/300", "many/301", "many/302"].map { manifest.lowerBound(of: Array($0.utf8)) }
         shell(
@@ -106,7 +108,7 @@ internal import Transfer
         let tally = PullTally()
         let again = try SnapshotStore(root: puller.root + "/store")
         try await LayerPuller(into: again).pull(
-            layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: tally.observer)
+            layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: tally.observer, chargedTo: nil)
         expectSame(try puller.dump(chain), try holder.dump(chain))
         #expect(tally.values.resumed > 0)
     }
@@ -123,7 +125,7 @@ internal import Transfer
             return message
         }
         let honest = memoryHolder(2, layer, holder.snapshots)
-        try await puller.puller.pull(layer, from: [liar, honest], observer: tally.observer)
+        try await puller.puller.pull(layer, from: [liar, honest], observer: tally.observer, chargedTo: nil)
         expectSame(try puller.dump(chain), try holder.dump(chain))
         #expect(tally.values.liars == [1])
     }
@@ -138,7 +140,7 @@ internal import Transfer
             sent.value.load(ordering: .relaxed) > 2_000_000 ? nil : $0
         }
         let spare = memoryHolder(2, layer, holder.snapshots, isKnown: false)
-        try await puller.puller.pull(layer, from: [dying, spare], observer: tally.observer)
+        try await puller.puller.pull(layer, from: [dying, spare], observer: tally.observer, chargedTo: nil)
         expectSame(try puller.dump(chain), try holder.dump(chain))
         #expect(tally.values.liars.isEmpty && tally.values.failed == [1])
     }
@@ -150,12 +152,12 @@ internal import Transfer
         let tally = PullTally()
         let silent = LayerHolder(id: 1) { MemoryStream.pair().puller }
         try await puller.puller.pull(
-            layer, from: [memoryHolder(2, layer, holder.snapshots), silent], observer: tally.observer)
+            layer, from: [memoryHolder(2, layer, holder.snapshots), silent], observer: tally.observer, chargedTo: nil)
         #expect(puller.snapshots.contains(layer) && tally.values.liars.isEmpty)
         // If it is the only holder, the pull fails.
         let (other, alone) = (try TestStore(), PullTally())
         await #expect(throws: PullFailure.self) {
-            try await other.puller.pull(layer, from: [silent], observer: alone.observer)
+            try await other.puller.pull(layer, from: [silent], observer: alone.observer, chargedTo: nil)
         }
         #expect(alone.values.liars.isEmpty)
     }
@@ -164,7 +166,7 @@ internal import Transfer
         let (holder, puller) = (try TestStore(), try TestStore())
         let old = try mixedLayer(holder)
         _ = try await transfer(old.layers[0].id, from: holder.snapshots, to: puller.puller)
-        let view = try holder.snapshots.view(of: old)
+        let view = try holder.snapshots.view(of: old, chargedTo: nil)
         let source = view.path
         // Another layer with the same files and a few bytes changed, moved and added.
         let new = try holder.layer(
@@ -175,7 +177,8 @@ internal import Transfer
         view.release()
         let tally = PullTally()
         try await puller.puller.pull(
-            new.layers[0].id, from: [memoryHolder(1, new.layers[0].id, holder.snapshots)], observer: tally.observer)
+            new.layers[0].id, from: [memoryHolder(1, new.layers[0].id, holder.snapshots)], observer: tally.observer,
+            chargedTo: nil)
         expectSame(try puller.dump(new), try holder.dump(new))
         #expect(tally.values.content < 3 * Int64(FastCDC.chunkBytesMax), "\(tally.values)")
         #expect(tally.values.deduplicated > 11_000_000)
@@ -185,7 +188,8 @@ internal import Transfer
         try third.damage(old.layers[0].id, "dd if=/dev/urandom of=%big bs=1M count=8 conv=notrunc status=none")
         let damaged = PullTally()
         try await third.puller.pull(
-            new.layers[0].id, from: [memoryHolder(1, new.layers[0].id, holder.snapshots)], observer: damaged.observer)
+            new.layers[0].id, from: [memoryHolder(1, new.layers[0].id, holder.snapshots)], observer: damaged.observer,
+            chargedTo: nil)
         // The unchanged file shares the damage, which a verification of either layer finds.
         #expect(try third.inspector.verify(new.layers[0].id).map { display($0.path) } == ["/copy"])
         #expect(damaged.values.content > 6_000_000)
@@ -200,7 +204,7 @@ internal import Transfer
             do { try holder.snapshots.remove(layer) } catch { refused.value.add(1, ordering: .relaxed) }
             return message
         }
-        try await puller.puller.pull(layer, from: [serving])
+        try await puller.puller.pull(layer, from: [serving], chargedTo: nil)
         #expect(puller.snapshots.contains(layer))
         #expect(refused.value.load(ordering: .relaxed) > 10)
     }
@@ -226,14 +230,17 @@ internal import Transfer
         #expect(try await puller.puller.manifest(of: whole.id, from: []) == whole)
         #expect(!puller.snapshots.contains(whole.id))
         #expect(throws: SnapshotError.self) { try puller.snapshots.manifest(of: whole.id) }
-        try await puller.puller.pull(part, from: holders, observer: tally.observer)
+        try await puller.puller.pull(part, from: holders, observer: tally.observer, chargedTo: nil)
         #expect(tally.values.content == 3_200_002, "\(tally.values)")
         #expect(part.leftOutBytes == 8_000_000)
         #expect(!puller.snapshots.contains(whole.id) && puller.snapshots.contains(part.manifest.id))
         #expect(try puller.inspector.verify(part.manifest.id).isEmpty)
         let partChain = LayerChain([try puller.snapshots.descriptor(of: part.manifest.id)])
         let listing = "find . -printf '%P %y %m %U %G %T@ %l\\n' | sort; sha256sum x y link"
-        let (left, right) = (try holder.snapshots.view(of: chain), try puller.snapshots.view(of: partChain))
+        let (left, right) = (
+            try holder.snapshots.view(of: chain, chargedTo: nil),
+            try puller.snapshots.view(of: partChain, chargedTo: nil)
+        )
         expectSame(
             output("cd \(left.path)/a/b/wanted && \(listing)"), output("cd \(right.path)/a/b/wanted && \(listing)"))
         #expect(output("cd \(right.path) && find . | sort | xargs") == "\(Self.partPaths)\n")
@@ -241,7 +248,7 @@ internal import Transfer
         right.release()
         // A later pull of the whole layer reuses the local part.
         let rest = PullTally()
-        try await puller.puller.pull(whole.id, from: holders, observer: rest.observer)
+        try await puller.puller.pull(whole.id, from: holders, observer: rest.observer, chargedTo: nil)
         expectSame(try puller.dump(chain), try holder.dump(chain))
         #expect(rest.values.content == 5_000_000 && rest.values.deduplicated == 3_200_002, "\(rest.values)")
     }
@@ -274,7 +281,7 @@ internal import Transfer
                 return near
             }
             let failure = await #expect(throws: PullFailure.self) {
-                try await puller.puller.pull(Digest.of([1]), from: [hostile], observer: tally.observer)
+                try await puller.puller.pull(Digest.of([1]), from: [hostile], observer: tally.observer, chargedTo: nil)
             }
             #expect(failure?.reason.contains(reason) == true, "\(failure?.reason ?? "")")
             #expect(tally.values.liars == [9])

@@ -45,7 +45,7 @@ internal import Transfer
     ) throws -> LayerChain {
         var chain = base
         for _ in 0..<layers {
-            let work = try store.snapshots.prepare(over: chain)
+            let work = try store.snapshots.prepare(over: chain, chargedTo: nil)
             scramble(work.path, &random, steps: 25)
             if let layer = try store.snapshots.commit(work) { chain = chain.appending(layer) }
         }
@@ -66,7 +66,7 @@ internal import Transfer
         let store = try TestStore()
         var chain = try store.layer("for d in a/a a/b b/a b/b c; do mkdir -p $d; echo $d > $d/c; done")
         for _ in 0..<3 {
-            let work = try store.snapshots.prepare(over: chain)
+            let work = try store.snapshots.prepare(over: chain, chargedTo: nil)
             scramble(work.path, &random, steps: 30, actions: [0, 2, 4, 5, 5, 5, 5, 5, 7, 8])
             let seen = try TestStore.scanned(work.path)
             if let layer = try store.snapshots.commit(work) { chain = chain.appending(layer) }
@@ -82,7 +82,7 @@ internal import Transfer
         let layers = try chain(written, &random, over: base, layers: 5).layers
         for layer in layers { _ = try await transfer(layer.id, from: written.snapshots, to: restored.puller) }
         func describe(_ chain: LayerChain, in store: SnapshotStore) throws -> String {
-            let view = try store.view(of: chain)
+            let view = try store.view(of: chain, chargedTo: nil)
             defer { view.release() }
             let format = "'%P %y %m %U %n %T@ %l\\n'"
             return output("cd \(view.path); { find . -printf \(format); grep -r . .; } 2>&1 | sort")
@@ -121,7 +121,7 @@ internal import Transfer
         #expect(try timeless(store.merged(result)) == timeless(store.merged(upper)))
         // The diff must also mount alone, where its whiteouts hide nothing.
         #expect(try store.scanned(difference) == store.merged(difference))
-        let alone = try store.snapshots.prepare(over: difference)
+        let alone = try store.snapshots.prepare(over: difference, chargedTo: nil)
         #expect(output("ls -lR '\(alone.path)' 2>&1 | grep '?'") == "")
         store.snapshots.discard(alone)
         // For a chain built on the lower one, the diff is the added layers.
@@ -162,7 +162,7 @@ internal import Transfer
             #expect(try other.exported(layer.id) == archive)
         }
         #expect(try other.scanned(chain) == store.scanned(chain))
-        let view = try store.snapshots.view(of: chain)
+        let view = try store.snapshots.view(of: chain, chargedTo: nil)
         defer { view.release() }
         let flat = LayerChain([try store.snapshots.importDirectory(view.path)])
         let everything = [ContentSelector(path: "/")]

@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import LayerTransfer
 internal import OCI
 internal import Testing
 internal import Transfer
@@ -26,7 +27,7 @@ internal import Transfer
         #expect(output("ls \(store.root)/store/staging") == "")
         let tally = PullTally()
         try await store.puller.pull(
-            layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: tally.observer)
+            layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: tally.observer, chargedTo: nil)
         let left = try store.inspector.verify(layer)
         #expect(left.isEmpty, "\(left)")
         expectSame(try store.dump(chain), try holder.dump(chain))

@@ -1,6 +1,7 @@
 internal import ClusterModel
 internal import Files
 internal import Glibc
+internal import LayerTransfer
 internal import OCI
 internal import Synchronization
 internal import Testing
@@ -17,7 +18,7 @@ internal import Transfer
     private func moved(
         _ chain: LayerChain, to name: String, in store: TestStore, then script: String = ""
     ) throws -> Digest {
-        let view = try store.snapshots.view(of: chain)
+        let view = try store.snapshots.view(of: chain, chargedTo: nil)
         defer { view.release() }
         return try store.layer("cp -a \(view.path)/d \(name); \(script)").layers[0].id
     }
@@ -38,7 +39,7 @@ internal import Transfer
             } catch { Issue.record(error) }
         }
         try await puller.puller.pull(
-            new, from: [memoryHolder(1, new, holder.snapshots)], observer: observer)
+            new, from: [memoryHolder(1, new, holder.snapshots)], observer: observer, chargedTo: nil)
         #expect(tally.values.deduplicated == Self.contentBytes && tally.values.content == 0, "\(tally.values)")
         #expect(!puller.snapshots.contains(old))
         try puller.snapshots.collectFiles()
@@ -49,7 +50,7 @@ internal import Transfer
         let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try holder.layer(Self.content)
         let old = chain.layers[0].id
-        let view = try holder.snapshots.view(of: chain)
+        let view = try holder.snapshots.view(of: chain, chargedTo: nil)
         let new = try holder.layer(
             """
             cp -a \(view.path)/d .; for i in $(seq 0 9); do
@@ -67,7 +68,7 @@ internal import Transfer
             do { try puller.snapshots.remove(old) } catch { refused.value.add(1, ordering: .relaxed) }
         }
         try await puller.puller.pull(
-            new, from: [memoryHolder(1, new, holder.snapshots)], observer: observer)
+            new, from: [memoryHolder(1, new, holder.snapshots)], observer: observer, chargedTo: nil)
         // First the unchanged chunks are reused, then pieces of the changed ones.
         #expect(tries.value.load(ordering: .relaxed) >= 2)
         #expect(tries.value.load(ordering: .relaxed) == refused.value.load(ordering: .relaxed))
@@ -93,7 +94,7 @@ internal import Transfer
     private func pull(_ wanted: Digest, to puller: TestStore, from holder: TestStore) async throws -> PullTally.Values {
         let tally = PullTally()
         try await puller.puller.pull(
-            wanted, from: [memoryHolder(1, wanted, holder.snapshots)], observer: tally.observer)
+            wanted, from: [memoryHolder(1, wanted, holder.snapshots)], observer: tally.observer, chargedTo: nil)
         #expect(try puller.inspector.verify(wanted).isEmpty)
         return tally.values
     }

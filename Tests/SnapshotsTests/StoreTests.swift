@@ -7,6 +7,7 @@ internal import OCI
 internal import Testing
 internal import Transfer
 
+@testable internal import LayerTransfer
 @testable internal import Snapshots
 
 @Suite struct StoreTests {
@@ -16,7 +17,7 @@ internal import Transfer
         let store = try SnapshotStore(root: root)
         store.backgroundRemover.begin()
         for number in 0..<10 {
-            let work = try store.prepare(over: .scratch)
+            let work = try store.prepare(over: .scratch, chargedTo: nil)
             if number.isMultiple(of: 2) { mkdir(work.path + "/\(number)", 0o755) }
             _ = try store.commit(work)
         }
@@ -28,7 +29,7 @@ internal import Transfer
         let root = TestStore.freshDirectory()
         defer { FileTree.remove(root) }
         let store = try SnapshotStore(root: root)
-        let work = try store.prepare(over: .scratch)
+        let work = try store.prepare(over: .scratch, chargedTo: nil)
         mkdir(work.path + "/directory", 0o755)
         let layer = try #require(try store.commit(work))
         _ = try store.tree(of: LayerChain([layer]))
@@ -42,11 +43,11 @@ internal import Transfer
         // A separate process is killed with a snapshot mounted and a layer half staged.
         await #expect(processExitsWith: .signal(SIGKILL)) { [root = root as String] in
             let store = try SnapshotStore(root: root)
-            let work = try store.prepare(over: .scratch)
+            let work = try store.prepare(over: .scratch, chargedTo: nil)
             mkdir(work.path + "/kept", 0o755)
             let base = try store.commit(work)
-            _ = try store.prepare(over: LayerChain(base.map { [$0] } ?? []))
-            _ = try StagedLayer(in: store)
+            _ = try store.prepare(over: LayerChain(base.map { [$0] } ?? []), chargedTo: nil)
+            _ = try StagedLayer(in: store, chargedTo: nil)
             kill(getpid(), SIGKILL)
         }
         #expect(try MountTable.mounts(below: root).count == 1)

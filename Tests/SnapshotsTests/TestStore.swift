@@ -10,6 +10,7 @@ internal import Synchronization
 internal import Testing
 internal import Transfer
 
+@testable internal import LayerTransfer
 @testable internal import Snapshots
 
 /// A temporary store on a real file system; overlayfs cannot have its upper directory on another overlay.
@@ -34,7 +35,7 @@ final class TestStore: Sendable {
 
     var archives: LayerArchives { LayerArchives(of: snapshots) }
     var inspector: LayerInspector { LayerInspector(of: snapshots) }
-    var trees: DerivedSnapshots { DerivedSnapshots(in: snapshots) }
+    var trees: DerivedSnapshots { DerivedSnapshots(in: snapshots, chargedTo: nil) }
 
     static func freshDirectory() -> String {
         let base = getenv("TMPDIR").map { String(cString: $0) } ?? "/var/tmp"
@@ -45,7 +46,7 @@ final class TestStore: Sendable {
 
     /// Runs a shell script on top of `chain`, and commits its changes as a layer.
     func layer(over chain: LayerChain = .scratch, _ script: String) throws -> LayerChain {
-        let work = try snapshots.prepare(over: chain)
+        let work = try snapshots.prepare(over: chain, chargedTo: nil)
         shell("cd '\(work.path)' && \(script)")
         guard let layer = try snapshots.commit(work) else { return chain }
         return chain.appending(layer)
@@ -72,7 +73,7 @@ final class TestStore: Sendable {
 
     /// Runs a script in a layer's lower directory; `%PATH` is the stored content of a file, and `$layer` has the manifest.
     func damage(_ layer: Digest, _ script: String) throws {
-        try snapshots.view(of: LayerChain([snapshots.descriptor(of: layer)])).release()
+        try snapshots.view(of: LayerChain([snapshots.descriptor(of: layer)]), chargedTo: nil).release()
         let lower = try #require(snapshots.files.layers.withLock { $0.mountable[layer] }).root
         let script = try script.replacing(/%([a-z][a-z0-9\/]+)/) { try stored(String($0.1), in: layer) }
         shell("cd \(lower); layer=\(snapshots.path(of: layer)); \(script)")
@@ -80,14 +81,14 @@ final class TestStore: Sendable {
 
     /// Describes a tree completely with find, getfattr and sha256sum.
     func dump(_ chain: LayerChain) throws -> String {
-        let view = try snapshots.view(of: chain)
+        let view = try snapshots.view(of: chain, chargedTo: nil)
         defer { view.release() }
         return treeDump(view.path)
     }
 
     /// Scans the mounted tree, reporting hard links as files.
     func scanned(_ chain: LayerChain) throws -> [LayerEntry] {
-        let view = try snapshots.view(of: chain)
+        let view = try snapshots.view(of: chain, chargedTo: nil)
         defer { view.release() }
         return try Self.scanned(view.path)
     }
@@ -333,7 +334,8 @@ func transfer(
 ) async throws -> (bytes: Int64, wire: Int) {
     let (tally, sent) = (PullTally(), Counter())
     try await puller.pull(
-        layer, from: [memoryHolder(1, layer, holder, sent: sent, tamper: tamper)], observer: tally.observer)
+        layer, from: [memoryHolder(1, layer, holder, sent: sent, tamper: tamper)], observer: tally.observer,
+        chargedTo: nil)
     return (tally.values.content, Int(sent.value.load(ordering: .relaxed)))
 }
 
@@ -342,7 +344,7 @@ extension LayerArchives {
     func importLayer(
         tar: any ByteSource, over chain: LayerChain = .scratch, diffID: Digest? = nil
     ) async throws -> LayerDescriptor {
-        let archive = try await unpack(tar, diffID: diffID)
+        let archive = try await unpack(tar, diffID: diffID, chargedTo: nil)
         defer { archive.remove() }
         let plan = try await plan(archive, over: chain)
         try await importLayer(archive, as: plan)

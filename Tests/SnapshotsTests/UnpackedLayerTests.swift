@@ -16,7 +16,7 @@ internal import Transfer
     private static let files = "mkdir -p d; for i in $(seq 20); do seq $i 5000 > d/$i; done"
 
     private func inodes(_ chain: LayerChain, in store: SnapshotStore, _ format: String = "%i %C@") throws -> String {
-        let view = try store.view(of: chain)
+        let view = try store.view(of: chain, chargedTo: nil)
         defer { view.release() }
         return output("find \(view.path)/d -type f -printf '%P \(format)\\n' | sort")
     }
@@ -139,7 +139,7 @@ internal import Transfer
         try store.snapshots.trim()
         let before = try store.dump(old)
         try store.damage(old.layers[0].id, "printf torn 1<> d/1; : > d/2; rm d/3; cd ..; \(crash)")
-        let view = try SnapshotStore(root: store.snapshots.root).view(of: old)
+        let view = try SnapshotStore(root: store.snapshots.root).view(of: old, chargedTo: .node)
         defer { view.release() }
         expectSame(treeDump(view.path), before)
         #expect(store.storedFiles == 42)
@@ -167,7 +167,7 @@ internal import Transfer
                 for round in 0..<30 {
                     for chain in chains { store.snapshots.files.retire(chain.layers[0].id) }
                     if round % 3 == 0 { try store.snapshots.collectFiles() }
-                    try store.snapshots.view(of: chains[round % 2]).release()
+                    try store.snapshots.view(of: chains[round % 2], chargedTo: nil).release()
                 }
             }
         }

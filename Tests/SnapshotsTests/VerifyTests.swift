@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import LayerTransfer
 internal import OCI
 internal import Testing
 internal import Transfer
@@ -34,7 +35,7 @@ internal import Transfer
         #expect(!store.snapshots.contains(layer))
         let tally = PullTally()
         try await store.puller.pull(
-            layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: tally.observer)
+            layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: tally.observer, chargedTo: nil)
         expectSame(try store.dump(chain), try holder.dump(chain))
         #expect(try store.inspector.verify(layer).isEmpty)
         #expect(tally.values.content <= Int64(FastCDC.chunkBytesMax) + 2 && tally.values.resumed > 2_500_000)

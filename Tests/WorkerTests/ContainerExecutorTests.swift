@@ -103,7 +103,7 @@ internal import Worker
             void _start(void) { call(1, (call(102, 1, (int)arguments) < 0) + 2 * (call(359, 1, 1) < 0), 0); }
             """
         try await StepFixture.with { fixture in
-            let work = try fixture.snapshots.prepare(over: .scratch)
+            let work = try fixture.snapshots.prepare(over: .scratch, chargedTo: nil)
             try source.write(toFile: work.path + "/sockets.c", atomically: false, encoding: .utf8)
             let options = ["-m32", "-nostdlib", "-static", "-o", work.path + "/sockets", work.path + "/sockets.c"]
             try Process.run(URL(filePath: "/usr/bin/gcc"), arguments: options).waitUntilExit()

@@ -112,7 +112,7 @@ extension FileOperationsTests {
         let files = try Files()
         defer { files.close() }
         let source = try files.tree(Self.mixed)
-        let work = try files.snapshots.prepare(over: .scratch)
+        let work = try files.snapshots.prepare(over: .scratch, chargedTo: nil)
         defer { files.snapshots.discard(work) }
         var copied = CopiedContents()
         try FileActions(tree: RootedTree(work.path), quota: WriteQuota(nil)).copy(

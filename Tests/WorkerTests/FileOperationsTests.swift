@@ -22,7 +22,7 @@ internal import Worker
 
         /// Returns a one-layer snapshot that a script creates in an empty directory.
         func tree(_ script: String) throws -> LayerChain {
-            let work = try snapshots.prepare(over: .scratch)
+            let work = try snapshots.prepare(over: .scratch, chargedTo: nil)
             let process = Process()
             process.executableURL = URL(filePath: "/bin/sh")
             process.arguments = ["-ec", "umask 022; \(script)"]
@@ -35,7 +35,7 @@ internal import Worker
 
         /// Returns the output of a script that runs in a snapshot.
         func look(_ chain: LayerChain?, _ script: String) throws -> String {
-            let view = try snapshots.view(of: chain ?? .scratch)
+            let view = try snapshots.view(of: chain ?? .scratch, chargedTo: nil)
             defer { view.release() }
             let process = Process()
             let pipe = Pipe()

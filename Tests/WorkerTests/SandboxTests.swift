@@ -29,7 +29,7 @@ import Testing
         let upstream = Self.items(try String(contentsOfFile: Self.directory + "/buildkitd.txt", encoding: .utf8))
         let scope = try #require(CacheScope(scope))
         let own = try await StepFixture.with { fixture in
-            let work = try fixture.snapshots.prepare(over: .scratch)
+            let work = try fixture.snapshots.prepare(over: .scratch, chargedTo: nil)
             let options = ["-static", "-o", work.path + "/probe", Self.directory + "/probe.c", "-lseccomp"]
             try Process.run(URL(filePath: "/usr/bin/gcc"), arguments: options).waitUntilExit()
             let program = LayerChain([try #require(try fixture.snapshots.commit(work))])
@@ -66,7 +66,7 @@ import Testing
             }
             """
         let refused = try await StepFixture.with { fixture in
-            let work = try fixture.snapshots.prepare(over: .scratch)
+            let work = try fixture.snapshots.prepare(over: .scratch, chargedTo: nil)
             try source.write(toFile: work.path + "/calls.c", atomically: false, encoding: .utf8)
             let options = ["-static", "-o", work.path + "/calls", work.path + "/calls.c"]
             try Process.run(URL(filePath: "/usr/bin/gcc"), arguments: options).waitUntilExit()

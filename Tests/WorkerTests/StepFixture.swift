@@ -27,7 +27,7 @@ final class StepFixture: Sendable {
         root = NSTemporaryDirectory() + "peerbuild-step-\(UUID().uuidString)"
         try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
         snapshots = try SnapshotStore(root: root + "/snapshots", disk: disk)
-        let work = try snapshots.prepare(over: .scratch)
+        let work = try snapshots.prepare(over: .scratch, chargedTo: nil)
         for directory in ["bin", "etc", "tmp"] {
             try FileManager.default.createDirectory(
                 atPath: "\(work.path)/\(directory)", withIntermediateDirectories: true)
@@ -131,7 +131,7 @@ final class StepFixture: Sendable {
 
     /// A chain of one layer with these files.
     func files(_ files: [String: String]) throws -> LayerChain {
-        let work = try snapshots.prepare(over: .scratch)
+        let work = try snapshots.prepare(over: .scratch, chargedTo: nil)
         for (path, content) in files.sorted(by: { $0.key < $1.key }) {
             let url = URL(filePath: "\(work.path)/\(path)")
             try FileManager.default.createDirectory(
@@ -143,7 +143,7 @@ final class StepFixture: Sendable {
 
     /// Returns the contents of a file in a result, or nil if it does not exist.
     func read(_ path: String, in chain: LayerChain?) throws -> String? {
-        let view = try snapshots.view(of: chain ?? .scratch)
+        let view = try snapshots.view(of: chain ?? .scratch, chargedTo: nil)
         defer { view.release() }
         return FileManager.default.contents(atPath: "\(view.path)/\(path)").map { String(decoding: $0, as: UTF8.self) }
     }

@@ -66,7 +66,7 @@ internal import Transfer
     @Test(.timeLimit(.minutes(1))) func `copies of entries without content count against the disk limit`() async throws
     {
         try await StepFixture.with { fixture in
-            let work = try fixture.snapshots.prepare(over: .scratch)
+            let work = try fixture.snapshots.prepare(over: .scratch, chargedTo: nil)
             defer { fixture.snapshots.discard(work) }
             let tree = try RootedTree(work.path)
             try tree.makeDirectories("/d/e", mode: 0o755, owner: nil)

@@ -1,6 +1,7 @@
 internal import ClusterModel
 internal import Foundation
 internal import Glibc
+internal import LayerTransfer
 internal import Logging
 internal import OCI
 internal import Snapshots
@@ -27,7 +28,7 @@ enum TransferBench {
         case ("commit", 4): try commit(store, arguments[3])
         case ("mount", 4):
             guard let layer = Digest(hex: arguments[3]) else { fail("no layer: \(arguments[3])") }
-            print(try store.prepare(over: LayerChain([store.descriptor(of: layer)])).path)
+            print(try store.prepare(over: LayerChain([store.descriptor(of: layer)]), chargedTo: nil).path)
         case ("serve", 5): try await serve(store, key: arguments[3], host: arguments[4])
         case ("pull", 6...): try await pull(store, key: arguments[3], layer: arguments[4], Array(arguments[5...]))
         default: fail("unknown command \(arguments[1])")
@@ -90,7 +91,7 @@ enum TransferBench {
         }
         let tally = Tally()
         let start = ContinuousClock.now
-        try await LayerPuller(into: store).pull(id, from: holders, observer: tally.observer)
+        try await LayerPuller(into: store).pull(id, from: holders, observer: tally.observer, chargedTo: nil)
         let time = seconds(start)
         let values = tally.values
         var line = "seconds=\(time) content=\(values.content) wire=\(values.wire) dedupe=\(values.deduplicated)"

@@ -2,6 +2,7 @@ internal import CacheMap
 package import Cluster
 package import ClusterCache
 package import ClusterModel
+package import LayerTransfer
 package import Logging
 package import OCI
 internal import RemoteCache

@@ -1,6 +1,7 @@
 internal import ClusterModel
 internal import ContentStore
 internal import Glibc
+internal import LayerTransfer
 internal import OCI
 internal import Snapshots
 internal import Sodium
@@ -169,7 +170,8 @@ final class PackStore: Sendable {
 
     /// Stores a layer, or a part of one, and downloads only the frames with chunks that no local layer has.
     func download(_ manifest: LayerManifest, from packs: [Pack], observer: PullObserver) async throws {
-        try await LayerPuller(into: snapshots).pull(manifest, observer: observer) { missing, sink in
+        try await LayerPuller(into: snapshots).pull(manifest, observer: observer, chargedTo: .current) {
+            missing, sink in
             guard !missing.isEmpty else { return }
             let ranges = try await packs.concurrentMap { pack in
                 let frames = try await self.table(of: pack).frames.filter {

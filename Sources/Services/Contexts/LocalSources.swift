@@ -153,7 +153,7 @@ package actor LocalSources {
         let replicator = cluster.flatMap { $0.usesReplicas && canFailOver && !sync.isKeyless ? $0.replicator : nil }
         let isNew = compares && earlier(than: sync).isEmpty
         let replica = isNew ? await replicator?.restore(replicaName, held: sync.held, waits) : nil
-        let staged = try StagedLayer(in: snapshots)
+        let staged = try StagedLayer(in: snapshots, chargedTo: .current)
         defer { staged.remove() }
         let transfer = ContextTransfer(to: staged, isKeyless: sync.isKeyless) { [self] entries, listed in
             compares ? try await search(for: sync, entries, listed, replica: replica) : [:]

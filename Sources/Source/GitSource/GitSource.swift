@@ -219,7 +219,7 @@ package final class GitSource: Sendable {
         let request = authentication.request
         let checkSubmodules = { @Sendable [store, submodules] in
             try await WaitNotice.during("reading the submodules of \(request.remote.shownURL)", context.progress) { _ in
-                let charged = DiskWrite()
+                let charged = DiskWrite(chargedTo: .current)
                 defer { charged.end() }
                 return try await store.withScratch { scratch in
                     try await authentication.use(in: scratch) { program in
@@ -277,9 +277,9 @@ package final class GitSource: Sendable {
         _ request: GitRequest, _ revision: GitRevision, context: OperationContext
     ) async throws -> LayerChain {
         try await withObject(revision, request, context) { [snapshots] program, repository, scratch in
-            let charged = DiskWrite()
+            let charged = DiskWrite(chargedTo: .current)
             defer { charged.end() }
-            let work = try await BlockingThread.run { try snapshots.prepare(over: .scratch) }
+            let work = try await BlockingThread.run { try snapshots.prepare(over: .scratch, chargedTo: .current) }
             do {
                 try await withDiskShare(of: [scratch, work.path], charging: charged) {
                     try await GitCheckout(
@@ -320,7 +320,7 @@ package final class GitSource: Sendable {
                         let fetch = GitFetch(
                             program: program, remote: request.remote, object: revision.object, repository: repository)
                         // The repository is a cache entry, so scans count it afterwards.
-                        let charged = DiskWrite()
+                        let charged = DiskWrite(chargedTo: .current)
                         defer { charged.end() }
                         try await withDiskShare(of: [scratch, repository], charging: charged) { try await fetch.run() }
                     }, progress: context.progress)

@@ -20,13 +20,13 @@ package final class BlobWriter: Sendable {
     private let store: ContentStore
     private let path: String
     private let state: Mutex<State>
-    private let account = DiskWrite.account
-    private let charged = DiskWrite()
+    private let charged: DiskWrite
 
-    init(store: ContentStore, path: String) throws(ContentStoreError) {
+    init(store: ContentStore, path: String, chargedTo account: (any DiskAccount)?) throws(ContentStoreError) {
         let file = try ContentStoreError.converting(FileDescriptor.open(path, O_RDWR | O_CREAT | O_EXCL, mode: 0o600))
         self.store = store
         self.path = path
+        charged = DiskWrite(chargedTo: account)
         state = Mutex(State(file: file))
     }
 
@@ -83,7 +83,7 @@ package final class BlobWriter: Sendable {
             guard let file = state.file else { preconditionFailure("a blob writer was used after commit or abort") }
             guard store.disk.sync(file.number) == 0 else { throw .last("fsync", path) }
             charged.end()
-            account?.stored(path, bytes: state.written)
+            charged.account?.stored(path, bytes: state.written)
             try store.adopt(path, as: digest)
             state.file = nil
         }

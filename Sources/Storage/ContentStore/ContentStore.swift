@@ -2,7 +2,7 @@ internal import Files
 internal import Glibc
 package import OCI
 internal import Synchronization
-internal import Tasks
+package import Tasks
 
 /// A content-addressed store of blobs on disk.
 ///
@@ -68,9 +68,9 @@ package final class ContentStore: Sendable {
     /// Starts writing a blob.
     ///
     /// The blob is invisible until `BlobWriter.commit`; releasing the writer discards it.
-    package func ingest() throws(ContentStoreError) -> BlobWriter {
+    package func ingest(chargedTo account: (any DiskAccount)? = .current) throws(ContentStoreError) -> BlobWriter {
         let number = ingests.add(1, ordering: .relaxed).newValue
-        return try BlobWriter(store: self, path: root + "/ingest/\(number)")
+        return try BlobWriter(store: self, path: root + "/ingest/\(number)", chargedTo: account)
     }
 
     /// Stores a blob from memory.

@@ -2,7 +2,7 @@ internal import Dispatch
 internal import Files
 package import OCI
 internal import Synchronization
-internal import Tasks
+package import Tasks
 
 /// The file of a blob that is being downloaded: one task writes it, and any number of readers follow.
 ///
@@ -25,12 +25,15 @@ package final class GrowingBlob: Sendable {
     package let reader: BlobReader
     private let store: ContentStore
     private let writer: BlobWriter
-    private let scopePath = DiskWrite.account?.scopePath
+    private let scopePath: String?
     private let state = Mutex(State())
 
-    /// Creates an empty file that is charged to the current account; the caller must call `commit` or `abort`.
-    package init(_ digest: Digest, in store: ContentStore) throws(ContentStoreError) {
-        let writer = try store.ingest()
+    /// Creates an empty file; the caller must call `commit` or `abort`.
+    package init(
+        _ digest: Digest, in store: ContentStore, chargedTo account: (any DiskAccount)?
+    ) throws(ContentStoreError) {
+        let writer = try store.ingest(chargedTo: account)
+        scopePath = account?.scopePath
         reader = try writer.reader(as: digest)
         self.writer = writer
         self.store = store

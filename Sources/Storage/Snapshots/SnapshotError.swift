@@ -14,6 +14,7 @@ package enum SnapshotError: Error, CustomStringConvertible {
     case corruptLayer(Digest, String)
     /// A file that an archive or layer cannot store.
     case unsupported(path: String, String)
+    case cancelled
     case manifest(ManifestError)
 
     package var description: String {
@@ -28,6 +29,7 @@ package enum SnapshotError: Error, CustomStringConvertible {
             "\(call) \(path): \(SystemError(call, code: code).rootlessLimitation ?? String(cString: strerror(code)))"
         case .corruptLayer(let id, let why): "layer \(id) on disk is damaged: \(why)"
         case .unsupported(let path, let why): "\(path): \(why)"
+        case .cancelled: "the operation was cancelled"
         case .manifest(let error): error.description
         }
     }

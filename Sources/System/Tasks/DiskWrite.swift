@@ -22,6 +22,13 @@ package protocol DiskAccount: Sendable {
     func refresh() async
 }
 
+extension Optional where Wrapped == any DiskAccount {
+    /// No account: the node's own work, or data that a scope has been charged for in another form.
+    package static var node: Self { nil }
+    /// The account of the cache scope for which the current task works.
+    package static var current: Self { DiskWrite.account }
+}
+
 /// A limit on what a cache scope uses of a node's disk at a time, and the error of work that exceeds it.
 package struct DiskShareError: Error, Hashable, CustomStringConvertible {
     package let limitBytes: Int64
@@ -33,21 +40,22 @@ package struct DiskShareError: Error, Hashable, CustomStringConvertible {
     }
 }
 
-/// The bytes of one unfinished download, archive or step, which count toward the account of the task that began it.
+/// The bytes of one unfinished download, archive or step, which count toward an account.
 package final class DiskWrite: Sendable {
     /// The account of the current work; nil for the node's own work.
     ///
-    /// `BlockingThread` passes it on. Work that outlives its caller must clear it, as `TaskRegistry` does.
+    /// It decides the priority of threads, the leases of blobs and the limits of a GC. The layer store never reads it, and
+    /// gets the account as an argument. `BlockingThread` passes it on. Work that outlives its caller must clear it, as `TaskRegistry` does.
     @TaskLocal package static var account: (any DiskAccount)?
 
     private static let trustedWork = Mutex<(running: Int, lastEnd: ContinuousClock.Instant?)>((0, nil))
     /// The free bytes of the disk when each running untrusted container was last measured.
     private static let freeWhenMeasured = Mutex<[ObjectIdentifier: Int64]>([:])
 
-    private let account = DiskWrite.account
+    package let account: (any DiskAccount)?
     private let bytes = Mutex<Int64>(0)
 
-    package init() {}
+    package init(chargedTo account: (any DiskAccount)?) { self.account = account }
 
     deinit {
         end()

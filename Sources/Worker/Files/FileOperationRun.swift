@@ -4,6 +4,7 @@ internal import Glibc
 internal import LLB
 internal import OCI
 internal import Snapshots
+internal import Tasks
 internal import Transfer
 
 /// One execution of a file op.
@@ -151,7 +152,7 @@ final class FileOperationRun {
                 return work
             }
         }
-        let work = try snapshots.prepare(over: try chain(index))
+        let work = try snapshots.prepare(over: try chain(index), chargedTo: .current)
         open.append(work)
         return work
     }
@@ -179,7 +180,7 @@ final class FileOperationRun {
     }
 
     private func accounts(in index: Int64) throws -> UserDatabase {
-        let view = try snapshots.view(of: try chain(index))
+        let view = try snapshots.view(of: try chain(index), chargedTo: .current)
         defer { view.release() }
         return try UserDatabase(of: try RootedTree(view.path))
     }

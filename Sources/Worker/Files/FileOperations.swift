@@ -45,7 +45,9 @@ package final class FileOperations: Sendable {
     /// Stacks snapshots, with the first input at the bottom.
     package func merge(_ op: Pb_MergeOp, inputs: [LayerChain]) async throws -> LayerChain {
         let chains = try op.inputs.map { try inputs.input($0.input, of: "merge") }
-        return try await BlockingThread.run { [snapshots] in try DerivedSnapshots(in: snapshots).merge(chains) }
+        return try await BlockingThread.run { [snapshots] in
+            try DerivedSnapshots(in: snapshots, chargedTo: .current).merge(chains)
+        }
     }
 
     /// Computes the changes from one snapshot to another, with deletions as whiteouts; input -1 is scratch.
@@ -53,7 +55,7 @@ package final class FileOperations: Sendable {
         let lower = try op.lower.input < 0 ? .scratch : inputs.input(op.lower.input, of: "diff")
         let upper = try op.upper.input < 0 ? .scratch : inputs.input(op.upper.input, of: "diff")
         return try await BlockingThread.run { [snapshots] in
-            try DerivedSnapshots(in: snapshots).diff(lower: lower, upper: upper)
+            try DerivedSnapshots(in: snapshots, chargedTo: .current).diff(lower: lower, upper: upper)
         }
     }
 }

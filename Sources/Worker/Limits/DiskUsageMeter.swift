@@ -41,7 +41,7 @@ struct DiskUsageMeter: Sendable {
     /// Starts to measure; `root` is a path on the node's disk.
     init(
         _ limit: StepDiskLimit, root: String, upperDirectories: [String], cacheDirectories: [String],
-        cgroup: Cgroup?, charged: DiskWrite = DiskWrite()
+        cgroup: Cgroup?, charged: DiskWrite
     ) {
         self.limit = limit
         self.root = root

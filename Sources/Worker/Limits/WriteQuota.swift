@@ -8,7 +8,7 @@ internal import Tasks
 final class WriteQuota: Sendable {
     private let limit: StepDiskLimit?
     private let bytes = Atomic<Int64>(0)
-    private let charged = DiskWrite()
+    private let charged = DiskWrite(chargedTo: .current)
     private let isCancelled = Atomic(false)
     private let exceeded = Mutex<StepDiskLimit?>(nil)
 

@@ -20,7 +20,7 @@ final class StepContainer {
     private let executor: ContainerExecutor
     private let bundle: String
     /// What the container has written, until it is released.
-    private let charged = DiskWrite()
+    private let charged = DiskWrite(chargedTo: .current)
     private let cgroup: Cgroup
     private let account: Account
     /// Yields nil if the runtime creates the cgroup, as for steps with resource limits or devices.

@@ -13,7 +13,7 @@ import Testing
         try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
         defer { try? FileManager.default.removeItem(atPath: root) }
         let snapshots = try SnapshotStore(root: root)
-        let work = try snapshots.prepare(over: .scratch)
+        let work = try snapshots.prepare(over: .scratch, chargedTo: nil)
         let path = work.path + "/f"
         try Data([1]).write(to: URL(fileURLWithPath: path))
         let time = timespec(tv_sec: 10_413_792_000, tv_nsec: 0)

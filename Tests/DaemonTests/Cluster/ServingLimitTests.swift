@@ -19,7 +19,7 @@ import Transfer
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct ServingLimitTests {
     private static func layer(at holder: Node) throws -> LayerDescriptor {
-        let work = try holder.parts.snapshots.prepare(over: .scratch)
+        let work = try holder.parts.snapshots.prepare(over: .scratch, chargedTo: nil)
         try Data(repeating: 7, count: 300_000).write(to: URL(fileURLWithPath: work.path + "/file"))
         return try #require(try holder.parts.snapshots.commit(work))
     }

@@ -1,5 +1,6 @@
 internal import ClusterCache
 internal import ClusterModel
+internal import LayerTransfer
 internal import OCI
 internal import Snapshots
 internal import Transfer

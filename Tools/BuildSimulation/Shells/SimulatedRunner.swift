@@ -57,7 +57,7 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
 
     func warmUp() { machine.lastStepAt = cluster.now }
 
-    func prefetch(_ snapshots: [SnapshotSelection]) {}
+    func prefetch(_ snapshots: [SnapshotSelection], in scope: CacheScope) {}
 
     func prefetchNow(_ snapshots: [SnapshotSelection]) async throws {
         let inputs = snapshots.map(\.tree)

@@ -106,7 +106,7 @@ package struct FilesystemWriter: Sendable {
         }
         var views: [View] = []
         for item in input.items {
-            let view = try snapshots.view(of: item.chain)
+            let view = try snapshots.view(of: item.chain, chargedTo: .current)
             held.append(view)
             views.append(
                 View(

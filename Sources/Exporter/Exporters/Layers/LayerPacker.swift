@@ -62,7 +62,9 @@ package struct LayerPacker: Sendable {
     /// Returns the blob of a new layer whose files all belong to pinned layers, and whose times are already clamped.
     func pack(_ files: LayerManifest, epoch: Int64?) async throws -> ImageWriter.Blob {
         let snapshots = loader.snapshots
-        let layer = try await BlockingThread.run { try DerivedSnapshots(in: snapshots).build(files.entries) }
+        let layer = try await BlockingThread.run {
+            try DerivedSnapshots(in: snapshots, chargedTo: .current).build(files.entries)
+        }
         let made = try await blob(of: layer.id, nil, .all, inBackground: false)
         return blob(kept: made.blob, diffID: made.diffID, epoch: epoch, origins: [])
     }

@@ -4,6 +4,7 @@ internal import Files
 internal import Glibc
 internal import Logging
 internal import Snapshots
+internal import Tasks
 
 /// Checks that the root directory's file system supports overlayfs layers.
 ///
@@ -16,7 +17,7 @@ struct FileSystemCheck {
     /// - Throws: `NodeError.root` with a remedy, if steps could never run here.
     func run() throws {
         do {
-            snapshots.discard(try snapshots.prepare(over: .scratch))
+            snapshots.discard(try snapshots.prepare(over: .scratch, chargedTo: .node))
             try checkWhiteouts()
         } catch SnapshotError.diskFull {
             // The node can still coordinate builds, serve its cache and be pruned.

@@ -56,7 +56,7 @@ extension FailureCause {
         switch error {
         case .diskFull: .node(.disk)
         case .system(let call, _, let code): of(SystemError(call, code: code))
-        case .tooManyLayers, .unsupported: .work
+        case .tooManyLayers, .unsupported, .cancelled: .work
         case .unknownLayer, .layerInUse, .corruptLayer, .manifest: .unknown
         }
     }

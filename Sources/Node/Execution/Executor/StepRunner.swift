@@ -30,8 +30,8 @@ package protocol StepRunner: Sendable {
     func diskAccount(of scope: CacheScope) -> (any DiskAccount)?
     /// Prepares for an exec step while its claim is pending.
     func warmUp()
-    /// Starts fetching snapshots that later steps will read.
-    func prefetch(_ snapshots: [SnapshotSelection])
+    /// Starts fetching snapshots that later steps will read, at the cost of a cache scope.
+    func prefetch(_ snapshots: [SnapshotSelection], in scope: CacheScope)
     /// Fetches the inputs of a step that is queued on another node; cancellation stops the transfer.
     func prefetchNow(_ snapshots: [SnapshotSelection]) async throws
 
@@ -55,9 +55,4 @@ package protocol StepRunner: Sendable {
 
 extension StepRunner {
     package func diskAccount(of scope: CacheScope) -> (any DiskAccount)? { nil }
-
-    /// Fetches snapshots in the background, at the cost of a cache scope.
-    func prefetch(_ snapshots: [SnapshotSelection], in scope: CacheScope) {
-        DiskWrite.$account.withValue(diskAccount(of: scope)) { prefetch(snapshots) }
-    }
 }

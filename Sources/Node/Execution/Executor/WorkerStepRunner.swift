@@ -81,7 +81,9 @@ package struct WorkerStepRunner: StepRunner {
 
     package func warmUp() { steps.warmUp() }
 
-    package func prefetch(_ snapshots: [SnapshotSelection]) { prefetcher.add(snapshots) }
+    package func prefetch(_ snapshots: [SnapshotSelection], in scope: CacheScope) {
+        prefetcher.add(snapshots, chargedTo: disk.account(of: scope))
+    }
 
     package func prefetchNow(_ snapshots: [SnapshotSelection]) async throws { try await prefetcher.fetchNow(snapshots) }
 
@@ -185,11 +187,11 @@ package struct WorkerStepRunner: StepRunner {
             } catch let error as LayersUnavailable {
                 logger.warning(
                     "an input of a step is unavailable", metadata: ["step": "\(execution.name)", "error": "\(error)"])
-                prefetcher.add(preempted)
+                prefetcher.add(preempted, chargedTo: .current)
                 return index
             }
         }
-        prefetcher.add(preempted + execution.prefetch)
+        prefetcher.add(preempted + execution.prefetch, chargedTo: .current)
         return nil
     }
 

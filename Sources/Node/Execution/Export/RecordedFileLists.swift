@@ -50,7 +50,7 @@ package struct RecordedFileLists: FileListStore {
         let key = Self.key(name)
         guard records.bytes(of: key.scoped(scope)) == nil else { return }
         let layer = try? await BlockingThread.run { [snapshots = fetcher.snapshots] in
-            let work = try snapshots.prepare(over: .scratch)
+            let work = try snapshots.prepare(over: .scratch, chargedTo: .current)
             defer { snapshots.discard(work) }
             try Data(list.encoded()).write(to: URL(filePath: work.path + "/" + list.id.hex))
             return try snapshots.commit(work)

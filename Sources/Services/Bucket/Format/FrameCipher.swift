@@ -1,5 +1,5 @@
 internal import ClusterModel
-internal import Snapshots
+internal import LayerTransfer
 internal import Sodium
 
 /// Compresses and encrypts frames, of which all objects consist.

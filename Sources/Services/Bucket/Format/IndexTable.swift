@@ -1,8 +1,8 @@
 internal import CacheMap
 internal import ClusterCache
 internal import ClusterModel
+internal import LayerTransfer
 internal import OCI
-internal import Snapshots
 internal import Sodium
 
 /// The directory of an index file whose items are in separate objects, from which a lookup reads one block.

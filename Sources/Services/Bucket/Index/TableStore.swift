@@ -1,6 +1,6 @@
 internal import ClusterCache
 internal import ClusterModel
-internal import Snapshots
+internal import LayerTransfer
 internal import Synchronization
 internal import Tasks
 

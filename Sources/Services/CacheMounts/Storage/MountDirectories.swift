@@ -218,7 +218,6 @@ package final class MountDirectories: MountStorage {
             guard pins.hold([layer.id]) else { throw SnapshotError.unknownLayer(layer.id) }
             return layer
         } catch SnapshotError.unsupported(let path, let reason) {
-            try Task.checkCancellation()
             _ = takeDigests(of: id)
             throw UncopyableMount("\(reason), at \(path)")
         }

@@ -47,12 +47,12 @@ final class BlobDownload: Sendable {
     /// The number of followers, plus one until the request that began the download leaves.
     private let users = Atomic(1)
     private let content: ContentStore
-    private let account = DiskWrite.account
+    private let account: (any DiskAccount)?
     private let state: Mutex<State>
 
-    /// Creates a download that is charged to the current account.
-    init(_ blob: Descriptor, origin: Origin, into content: ContentStore) throws {
-        state = Mutex(State(file: try GrowingBlob(blob.digest, in: content)))
+    init(_ blob: Descriptor, origin: Origin, into content: ContentStore, chargedTo account: (any DiskAccount)?) throws {
+        self.account = account
+        state = Mutex(State(file: try GrowingBlob(blob.digest, in: content, chargedTo: account)))
         self.blob = blob
         self.origin = origin
         self.content = content
@@ -93,7 +93,7 @@ final class BlobDownload: Sendable {
 
     /// Continues with an empty file; the readers of the old one fail.
     func restart() throws {
-        let fresh = try DiskWrite.$account.withValue(account) { try GrowingBlob(blob.digest, in: content) }
+        let fresh = try GrowingBlob(blob.digest, in: content, chargedTo: account)
         state.withLock { exchange(&$0, with: State(file: fresh)) }.file.abort()
     }
 

@@ -114,7 +114,7 @@ package struct BlobFetcher: Sendable {
         var joinsOtherScopes = true
         while !content.contains(blob.digest) {
             try Task.checkCancellation()
-            let (download, isNew) = try begin(blob, origin, joinsOtherScopes: joinsOtherScopes)
+            let (download, isNew) = try begin(blob, origin, joinsOtherScopes: joinsOtherScopes, chargedTo: .current)
             if isNew { return try await run(download, from: sources) }
             // If the other download fails, this request tries itself: it may have other credentials or limits.
             _ = try? await download.follow(in: origin.scope) { try await download.stored.value }
@@ -132,7 +132,8 @@ package struct BlobFetcher: Sendable {
     ///
     /// - Throws: `BlobFetchError.busy` instead of a new one if `isLimited` and too many of its kind are running.
     func begin(
-        _ blob: Descriptor, _ origin: BlobDownload.Origin, joinsOtherScopes: Bool = true, isLimited: Bool = false
+        _ blob: Descriptor, _ origin: BlobDownload.Origin, joinsOtherScopes: Bool = true, isLimited: Bool = false,
+        chargedTo account: (any DiskAccount)?
     ) throws -> (download: BlobDownload, isNew: Bool) {
         try downloads.running.withLock { running in
             let known = running.first {
@@ -142,7 +143,7 @@ package struct BlobFetcher: Sendable {
             if let known { return (known, false) }
             let others = running.count { origin.isRegistry ? $0.origin.isRegistry : $0.origin.source == origin.source }
             guard !isLimited || others < Self.downloadsMax else { throw BlobFetchError.busy(blob.digest) }
-            let fresh = try BlobDownload(blob, origin: origin, into: content)
+            let fresh = try BlobDownload(blob, origin: origin, into: content, chargedTo: account)
             running.append(fresh)
             return (fresh, true)
         }

@@ -99,7 +99,7 @@ package struct BlobServer: NodeComponent {
         let credentials = RequesterCredentials(
             stream: stream, scope: origin.scope, egress: PeerMessage.egress(fetch.egress))
         let begun: (download: BlobDownload, isNew: Bool)
-        do { begun = try fetcher.begin(blob, origin, isLimited: true) } catch BlobFetchError.busy {
+        do { begun = try fetcher.begin(blob, origin, isLimited: true, chargedTo: .current) } catch BlobFetchError.busy {
             try await stream.refuse("it is busy")
             return true
         }

@@ -1,8 +1,9 @@
 package import Cluster
 package import ClusterModel
 package import ContentStore
+package import LayerTransfer
 package import OCI
-package import Snapshots
+internal import Snapshots
 internal import Tasks
 package import Transfer
 

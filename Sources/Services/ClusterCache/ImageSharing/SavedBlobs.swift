@@ -90,9 +90,9 @@ package final class SavedBlobs: SavedBlobReader {
         _ blob: Descriptor, of image: SavedImage
     ) throws -> (file: GrowingBlob, stored: Promise<Void>) {
         // Readers of other scopes may join, so the first one's limits must not apply. The quota bounds the copies.
-        let (download, isNew) = try DiskWrite.$account.withValue(disk.account(of: image.scope, isLimited: false)) {
-            try fetcher.begin(blob, BlobDownload.Origin(source: .savedImage), isLimited: true)
-        }
+        let (download, isNew) = try fetcher.begin(
+            blob, BlobDownload.Origin(source: .savedImage), isLimited: true,
+            chargedTo: disk.account(of: image.scope, isLimited: false))
         let file = download.file
         if isNew {
             // It belongs to no step.

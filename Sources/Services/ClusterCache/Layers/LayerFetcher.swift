@@ -4,6 +4,7 @@ internal import ContentStore
 internal import Foundation
 internal import Gossip
 package import Interfaces
+internal import LayerTransfer
 package import Logging
 package import OCI
 internal import PathPatterns
@@ -109,7 +110,7 @@ package struct LayerFetcher: Sendable {
                 observer.received(peer, content, wire)
                 received.withLock { $0[PeerID(rawValue: peer), default: 0] += content }
             }
-            try await puller.pull(layer.id, from: sources, observer: counting)
+            try await puller.pull(layer.id, from: sources, observer: counting, chargedTo: .current)
         }
         // A transfer of lower priority gets only what other streams leave.
         guard priority == .pull else { return }
@@ -132,7 +133,9 @@ package struct LayerFetcher: Sendable {
         try DiskWrite.requireRoom(for: part.manifest.dataBytes)
         if evicts { await disk.reclaimSpace(for: part.manifest.dataBytes) }
         try await preferringPeers(part.whole, among: holders) {
-            try await pulling(part.whole, from: holders) { try await puller.pull(part, from: $0, observer: $1) }
+            try await pulling(part.whole, from: holders) {
+                try await puller.pull(part, from: $0, observer: $1, chargedTo: .current)
+            }
         } otherwise: {
             try await download(part.whole, part: part.manifest, from: $0)
         }
@@ -160,7 +163,7 @@ package struct LayerFetcher: Sendable {
         let id = part?.id ?? layer
         try await bucket.fetch(layer, part: part, observer: observer(of: layer)) { peer in
             try await pulling(id, from: [.node(peer)]) {
-                try await puller.pull(id, from: $0.filter(\.isKnown), observer: $1)
+                try await puller.pull(id, from: $0.filter(\.isKnown), observer: $1, chargedTo: .current)
             }
         }
     }

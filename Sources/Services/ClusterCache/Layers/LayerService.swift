@@ -1,6 +1,7 @@
 package import Cluster
 internal import ClusterModel
 internal import Interfaces
+internal import LayerTransfer
 internal import OCI
 package import Snapshots
 internal import SwiftProtobuf

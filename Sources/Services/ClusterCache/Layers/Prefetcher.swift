@@ -6,7 +6,7 @@ package import OCI
 internal import Snapshots
 package import Solver
 internal import Synchronization
-internal import Tasks
+package import Tasks
 
 /// Fetches the inputs of a segment's later steps while an earlier one runs: one snapshot at a time, at low priority.
 ///
@@ -55,14 +55,14 @@ package final class Prefetcher: Sendable {
     }
 
     /// Queues those snapshots that have missing layers.
-    package func add(_ selections: [SnapshotSelection]) {
+    package func add(_ selections: [SnapshotSelection], chargedTo account: (any DiskAccount)?) {
         let missing = selections.filter { selection in
             selection.tree.chain.layers.contains { !fetcher.snapshots.contains($0.id) }
         }
         guard !missing.isEmpty else { return }
         let isFirst = state.withLock { state in
             state.waiting += missing.prefix(max(0, Self.waitingMax - state.waiting.count)).map {
-                Fetch(selection: $0, account: DiskWrite.account)
+                Fetch(selection: $0, account: account)
             }
             defer { state.isRunning = true }
             return !state.isRunning
@@ -78,7 +78,7 @@ package final class Prefetcher: Sendable {
         var preempted: [SnapshotSelection] = []
         defer {
             held.release()
-            add(preempted)
+            add(preempted, chargedTo: .current)
         }
         for selection in selections {
             preempted += await preempt(to: selection.tree.chain.layers.map(\.id))

@@ -162,10 +162,10 @@ package final class HTTPSource: Sendable {
     /// Creates a layer that contains only the downloaded file; equal files produce equal layers on every node.
     package func tree(of file: HTTPFile) async throws -> LayerChain {
         try await BlockingThread.run { [self] in
-            let charged = DiskWrite()
+            let charged = DiskWrite(chargedTo: .current)
             defer { charged.end() }
             try charged.add(content.size(of: file.digest))
-            let work = try snapshots.prepare(over: .scratch)
+            let work = try snapshots.prepare(over: .scratch, chargedTo: .current)
             defer { snapshots.discard(work) }
             try write(file, below: work.path)
             return LayerChain(try snapshots.commit(work).map { [$0] } ?? [])

@@ -191,7 +191,7 @@ package struct ImageLoader: Sendable {
         _ blob: Descriptor, from provider: any BlobProvider, progress: @escaping OperationContext.Progress
     ) async throws {
         let id = blob.digest.description
-        let writer = try GrowingBlob(blob.digest, in: content)
+        let writer = try GrowingBlob(blob.digest, in: content, chargedTo: .current)
         defer { writer.abort() }
         progress(ProgressStatus(id, total: blob.size))
         try await provider.read(blob) { bytes in

@@ -139,19 +139,21 @@ final class LayerPull: Sendable {
     private func unpack(_ layer: Layer, download: Promise<Void>?) async throws -> UnpackedArchive {
         let stream = GrowingBlob.Stream(of: layer.blob.digest, in: loader.content)
         // This fails if the blob was already stored or its download restarts; other errors recur below.
-        async let arriving = try? archives.unpack(stream, diffID: layer.diffID)
+        async let arriving = try? archives.unpack(stream, diffID: layer.diffID, chargedTo: .current)
         if (try? await download?.value) != nil { report(layer, isDone: false) }
         stream.close()
         if let archive = await arriving { return archive }
         try Task.checkCancellation()
         do {
-            return try await archives.unpack(loader.content.reader(of: layer.blob.digest), diffID: layer.diffID)
+            return try await archives.unpack(
+                loader.content.reader(of: layer.blob.digest), diffID: layer.diffID, chargedTo: .current)
         } catch {
             try Task.checkCancellation()
             // A blob that is damaged on disk is deleted and fetched again, once.
             guard try await !loader.content.hasIntact(layer.blob.digest) else { throw error }
             try await fetch(layer.blob)
-            return try await archives.unpack(loader.content.reader(of: layer.blob.digest), diffID: layer.diffID)
+            return try await archives.unpack(
+                loader.content.reader(of: layer.blob.digest), diffID: layer.diffID, chargedTo: .current)
         }
     }
 

@@ -60,17 +60,14 @@ extension SnapshotStore {
         }
         try collectFiles()
         for unpacked in all where unpacked.isNew { files.removeLooseCopies(of: unpacked) }
-        for unpacked in all where !unpacked.state.withLock(\.isSynced) {
-            writeBack.start { [writeBack] in unpacked.markSynced(writeBack) }
-        }
+        for unpacked in all { durability.syncLater(unpacked) }
     }
 
     /// Deduplicates the least recently mounted layers until about `bytes` are freed; returns whether any were.
     package func deduplicate(freeing bytes: Int64, sparing isNeeded: (Digest) -> Bool = { _ in false }) throws -> Bool {
         let all = files.layers.withLock(\.mountable).values.filter { !$0.sample.keys.isEmpty }
-        let (before, unsynced) = (files.freedBytes, all.filter { !$0.state.withLock(\.isSynced) })
-        if !unsynced.isEmpty { try writeBack.sync() }
-        for unpacked in unsynced { unpacked.markSynced(writeBack) }
+        let before: Int64 = files.freedBytes
+        try durability.sync(all)
         for unpacked in all { files.removeLooseCopies(of: unpacked) }
         var missing = bytes - (files.freedBytes - before)
         for (unpacked, mounted) in all.map({ ($0, $0.lastMounted) }).sorted(by: { $0.1 < $1.1 }) where missing > 0 {

@@ -124,13 +124,16 @@ extension FileStore {
     /// Whether a mountable layer has a locked file on disk, so that other copies are not needed.
     private func isInSyncedLayer(_ key: FileKey) -> Bool {
         places(of: key).contains { place in
-            place.unpacked.state.withLock { $0.isSynced && !$0.isRetired } && (try? copy(of: key, at: place)) != nil
+            durability.isDurable(place.unpacked) && !place.unpacked.state.withLock(\.isRetired)
+                && (try? copy(of: key, at: place)) != nil
         }
     }
 
     /// Deletes the loose copies of a synced layer's files.
     func removeLooseCopies(of unpacked: UnpackedLayer) {
-        guard unpacked.state.withLock({ $0.isSynced && !exchange(&$0.isCompared, with: true) }) else { return }
+        guard durability.isDurable(unpacked), unpacked.state.withLock({ !exchange(&$0.isCompared, with: true) }) else {
+            return
+        }
         for file in UnpackedLayer.files(in: unpacked.path) ?? [] { removeLooseCopy(of: file.key) }
     }
 
@@ -144,10 +147,8 @@ extension FileStore {
 
     /// Deletes a retired directory, and keeps those files as loose ones that are needed and that no other layer has.
     func delete(_ unpacked: UnpackedLayer, keeping isNeeded: (FileKey) -> Bool) throws(SnapshotError) {
-        let state = unpacked.state.withLock(\.self)
-        guard let files = UnpackedLayer.files(in: unpacked.path),
-            state.isSynced || state.earlierFailures == writeBack.failures
-        else {
+        let isSynced: Bool = durability.isDurable(unpacked)
+        guard let files = UnpackedLayer.files(in: unpacked.path), !durability.mayHaveLostWrites(of: unpacked) else {
             try recover(unpacked.path)
             return index.withLock { $0.removeAll(in: unpacked) }
         }
@@ -163,7 +164,7 @@ extension FileStore {
             if !isKept, let root, unlinkat(root.number, file.path.cString, 0) == 0 { addBytes(-file.bytes) }
             return isKept
         }
-        try makeLoose(kept.map { ($0.key, $0.path, $0.bytes) }, from: unpacked.root, isSynced: state.isSynced)
+        try makeLoose(kept.map { ($0.key, $0.path, $0.bytes) }, from: unpacked.root, isSynced: isSynced)
         for file in kept {
             locks.withLock(file.key) {
                 index.withLock { $0.remove(.init(unpacked: unpacked, offset: file.offset), for: file.key) }
@@ -192,7 +193,7 @@ extension FileStore {
     ) throws(SnapshotError) {
         guard !files.isEmpty, access(root, F_OK) == 0 else { return }
         let source = try FileDescriptor.directory(root)
-        if !isSynced { try writeBack.sync() }
+        if !isSynced { try durability.syncFileSystem() }
         for (key, name, bytes) in files {
             if let status = source.status(of: name.cString), Self.hasUncountedBlocks(status, beyond: bytes) {
                 try replaceWithSparseCopy(name, size: Int64(status.st_size), in: source)

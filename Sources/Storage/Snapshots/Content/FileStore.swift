@@ -52,14 +52,13 @@ final class FileStore: Sendable {
         var spared: Set<FileKey>?
         /// The files that the next collection examines.
         var candidates: Set<FileKey> = []
-        var unsynced: Set<FileKey> = []
     }
 
     /// The directory of the loose files.
     let path: String
     let unpackedPath: String
     let disk: DiskCalls
-    let writeBack: WriteBack
+    let durability: Durability
     /// The directories in `unpackedPath` that need `recover`.
     let unknown = Mutex([String]())
     let index = Mutex(FileIndex())
@@ -78,7 +77,7 @@ final class FileStore: Sendable {
         path = root + "/files/" + Self.name
         unpackedPath = root + "/unpacked"
         self.disk = disk
-        writeBack = WriteBack(root: root, disk: disk)
+        durability = Durability(root: root, disk: disk)
         salt = try readFile(root + "/salt") ?? []
     }
 
@@ -139,25 +138,11 @@ final class FileStore: Sendable {
                     if size >= Self.deletedBytesMin { unlinkat(source.number, from, 0) }
                     continue
                 }
-                markUnsynced([key])
+                durability.noteWritten([key])
                 if try SnapshotError.converting(source.move(from, to: to, in: target, shown: display(path))) {
                     addBytes(size)
                 }
             }
-        }
-    }
-
-    /// Returns those of `keys` that may be only in the page cache, whoever has inserted them.
-    func unsynced(among keys: [FileKey]) -> Set<FileKey> {
-        state.withLock { Set(keys.lazy.filter($0.unsynced.contains)) }
-    }
-
-    func markUnsynced(_ keys: some Sequence<FileKey>) { state.withLock { $0.unsynced.formUnion(keys) } }
-
-    func markSynced(_ keys: Set<FileKey>) {
-        state.withLock { state in
-            state.unsynced.subtract(keys)
-            if state.unsynced.isEmpty { state.unsynced = [] }
         }
     }
 
@@ -209,7 +194,7 @@ final class FileStore: Sendable {
                 locks.withLock(key) {
                     guard !isSpared(key), let status = stat.of(path(of: key)) else { return }
                     if FileTree.remove(path(of: key)) == nil { addBytes(-Int64(status.st_blocks) * 512) }
-                    markSynced([key])
+                    durability.forget([key])
                 }
             }
             for unpacked in retired {
@@ -240,6 +225,6 @@ final class FileStore: Sendable {
                 FileTree.remove(entry.path.cString, in: entry.directory, shown: display(entry.path)))
             return nil
         }
-        markSynced([key])
+        durability.forget([key])
     }
 }

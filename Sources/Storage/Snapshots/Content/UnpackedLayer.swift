@@ -35,19 +35,20 @@ final class UnpackedLayer: Sendable {
 
     struct State {
         var isComplete = false
-        var isSynced = false
         /// Whether it will never be mounted again, so that its files may be moved once it has no users.
         var isRetired = false
         var users = 0
         /// Whether `FileStore` has deleted its own copies of the files.
         var isCompared = false
+        /// Only `Durability` decides on this and on the next.
+        var isSynced = false
         /// `WriteBack.failures` before its first write.
         var earlierFailures = 0
         fileprivate var isRetiredOnDisk = false
     }
 
     private static let attribute = UserNamespace.attributePrefix + "state"
-    private static let boot = LayerDirectory.bootID().map { String(Digest.of($0).hex.prefix(16)) }
+    private static let boot = Durability.bootID.map { String(Digest.of($0).hex.prefix(16)) }
 
     let layer: Digest
     let path: String
@@ -164,13 +165,6 @@ final class UnpackedLayer: Sendable {
         // The disk may be full.
         return (try? ExtendedAttributes.set(Self.attribute, to: Array(text.utf8), at: path, shown: path)) != nil
             || (try? ExtendedAttributes.remove(Self.attribute, at: path, shown: path)) != nil
-    }
-
-    /// Records a sync of the file system, unless an earlier one has failed and may have lost some of its writes.
-    @discardableResult
-    func markSynced(_ writeBack: WriteBack) -> Bool {
-        if !state.withLock(\.isSynced) { update { $0.isSynced = $0.earlierFailures == writeBack.failures } }
-        return state.withLock(\.isSynced)
     }
 
     /// Returns whether its files may be moved or deleted; if so, not even a power failure makes it mountable again.

@@ -36,7 +36,7 @@ struct LayerMaterializer: Sendable {
         try ParallelWork.forEach(groups.count) { group throws(SnapshotError) in
             var finder = EntryFinder(root)
             for index in groups[group] {
-                guard !isStopped() else { throw .unsupported(path: path, "the operation was cancelled") }
+                guard !isStopped() else { throw .cancelled }
                 try make(index, at: finder.entry(at: entries[index].path))
             }
         }

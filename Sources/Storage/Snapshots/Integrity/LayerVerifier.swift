@@ -2,6 +2,7 @@ package import ClusterModel
 internal import Files
 internal import Glibc
 package import OCI
+package import Tasks
 package import Transfer
 
 /// Verifies stored layers against their manifests: the content of their files, and their directories.
@@ -77,9 +78,9 @@ package struct LayerVerifier: Sendable {
     /// Returns the layers that a mount of `chain` uses in place of some of the chain's own.
     ///
     /// - Throws: `SnapshotError` if they cannot be created.
-    package func substitutes(in chain: LayerChain) throws -> [Digest] {
+    package func substitutes(in chain: LayerChain, chargedTo account: (any DiskAccount)?) throws -> [Digest] {
         let own = Set(chain.layers.map(\.id))
-        return try DerivedSnapshots(in: store).stackable(chain).filter { !own.contains($0) }
+        return try DerivedSnapshots(in: store, chargedTo: account).stackable(chain).filter { !own.contains($0) }
     }
 
     /// Reads and verifies a byte range of a regular file; the caller must have pinned the tree's layers.

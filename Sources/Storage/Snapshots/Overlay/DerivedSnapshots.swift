@@ -1,12 +1,17 @@
 package import ClusterModel
 internal import OCI
+package import Tasks
 package import Transfer
 
 /// Derives snapshots from local layers: merges, diffs, and stacks that overlayfs accepts.
 package struct DerivedSnapshots: Sendable {
     private let store: SnapshotStore
+    private let account: (any DiskAccount)?
 
-    package init(in store: SnapshotStore) { self.store = store }
+    package init(in store: SnapshotStore, chargedTo account: (any DiskAccount)?) {
+        self.store = store
+        self.account = account
+    }
 
     /// Applies each chain's changes on top of the chains before it (BuildKit's merge op).
     ///
@@ -120,7 +125,7 @@ package struct DerivedSnapshots: Sendable {
     package func build(_ entries: [LayerEntry]) throws -> LayerDescriptor {
         let manifest = try layerManifest(entries)
         guard !store.contains(manifest.id) else { return manifest.layerDescriptor }
-        let staged = try StagedLayer(in: store)
+        let staged = try StagedLayer(in: store, chargedTo: account)
         defer { staged.remove() }
         return try staged.seal(manifest)
     }

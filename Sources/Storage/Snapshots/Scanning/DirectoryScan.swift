@@ -19,8 +19,7 @@ package struct DirectoryScan: Sendable {
 
     /// Scans a directory that nothing writes to; the limits are checked before any file is read.
     ///
-    /// - Throws: `SnapshotError.unsupported` if a limit is exceeded, `isStopped` is true, or a layer cannot store a
-    ///   file.
+    /// - Throws: `SnapshotError.unsupported` if a limit is exceeded or a layer cannot store a file; `.cancelled`.
     package init(
         of path: String, known: FileDigests, bytesMax: Int64 = .max, entriesMax: Int = .max,
         isStopped: @escaping @Sendable () -> Bool
@@ -28,7 +27,7 @@ package struct DirectoryScan: Sendable {
         var scanner = TreeScanner(form: .exact)
         scanner.known = known
         scanner.isStopped = isStopped
-        scanner.rejectionReason = Self.rejectionReason(bytesMax: bytesMax, entriesMax: entriesMax, isStopped)
+        scanner.rejectionReason = Self.rejectionReason(bytesMax: bytesMax, entriesMax: entriesMax)
         try scanner.scan(FileDescriptor.directory(path))
         var entries = scanner.entries
         entries[entries.count - 1].attributes.removeAll { $0.name.starts(with: Self.attributePrefix) }
@@ -41,9 +40,7 @@ package struct DirectoryScan: Sendable {
         digests.waitUntilSettled()
     }
 
-    private static func rejectionReason(
-        bytesMax: Int64, entriesMax: Int, _ isStopped: @escaping @Sendable () -> Bool
-    ) -> (LayerEntry) -> String? {
+    private static func rejectionReason(bytesMax: Int64, entriesMax: Int) -> (LayerEntry) -> String? {
         var (bytesLeft, entriesLeft) = (bytesMax, entriesMax)
         return { entry in
             entriesLeft -= 1
@@ -51,7 +48,7 @@ package struct DirectoryScan: Sendable {
             if entry.path == LayerManifest.mountIndexName { return "its name is reserved for snapshots" }
             if bytesLeft < 0 { return "the directory exceeds the limit of \(bytesMax) bytes" }
             if entriesLeft <= 0 { return "the directory exceeds the limit of \(entriesMax) entries" }
-            return isStopped() ? "the operation was cancelled" : nil
+            return nil
         }
     }
 }

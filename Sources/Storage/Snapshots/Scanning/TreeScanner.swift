@@ -110,6 +110,7 @@ struct TreeScanner {
         let defersAttributes = type == S_IFREG || type == S_IFDIR
         let entry = try entry(of: child, status, isBare: defersAttributes)
         if defersAttributes, unread.last?.entry != entries.count { unchecked.append(entries.count) }
+        guard !isStopped() else { throw .cancelled }
         if let why = rejectionReason?(entry) { throw .unsupported(path: entry.displayPath, why) }
         if entry.canHaveHardLinks, status.st_nlink > 1 {
             groups[[UInt64(status.st_dev), UInt64(status.st_ino)], default: []].append(entries.count)
@@ -218,7 +219,7 @@ struct TreeScanner {
         let withAttributes = Mutex<[Int]>([])
         @Sendable func read(_ index: Int, _ hash: @escaping ContentChunker.HashRanges) throws(SnapshotError) {
             let file = files[index]
-            guard !isStopped() else { throw .unsupported(path: display(file.path), "the operation was cancelled") }
+            guard !isStopped() else { throw .cancelled }
             let opened = try Self.open(file.path, in: root, isMount: isMount)
             if ExtendedAttributes.exist(on: opened) != false { withAttributes.withLock { $0.append(file.entry) } }
             let content = try FileContent.chunked(

@@ -33,7 +33,7 @@ struct UpperDirectoryDiff {
         var scanner = TreeScanner(form: .overlayUpper)
         scanner.copied = copied
         scanner.checksums = store.checksums
-        scanner.willRead = Self.startingWriteBack(store.writeBack, over: lowers)
+        scanner.willRead = Self.startingWriteBack(store.durability, over: lowers)
         try scanner.scan(FileDescriptor.directory(path))
         self.lowers = lowers
         entries = scanner.entries
@@ -77,14 +77,15 @@ struct UpperDirectoryDiff {
     /// Returns a handler for scanned files that starts write-back once the layer is known to need a long `syncfs`.
     ///
     /// The disk then works while the files are hashed. Only new paths count, because unchanged copies are dropped.
-    private static func startingWriteBack(_ writeBack: WriteBack, over lowers: LayerStack) -> ([UInt8], Int64) -> Void {
+    private static func startingWriteBack(_ durability: Durability, over lowers: LayerStack) -> ([UInt8], Int64) -> Void
+    {
         var (files, bytes, isStarted) = (0, Int64(0), false)
         return { path, size in
             guard !isStarted, lowers.entry(at: path) == nil else { return }
             files += 1
             bytes += min(max(size, blockBytes), writeBackBytesMin)
-            isStarted = files > LayerDirectory.filesSyncedSinglyMax && bytes >= writeBackBytesMin
-            if isStarted { writeBack.startEarly() }
+            isStarted = files > Durability.filesSyncedSinglyMax && bytes >= writeBackBytesMin
+            if isStarted { durability.syncEarly() }
         }
     }
 

@@ -1,4 +1,3 @@
-internal import ContentStore
 internal import Files
 internal import Glibc
 internal import OCI
@@ -6,19 +5,13 @@ internal import Transfer
 
 /// The directory of one layer, whether committed, staged or being pulled.
 ///
-/// `manifest` is its canonical encoding, `chunks` the chunk index, and `files` the `FileList`. The marker `unsynced`
-/// exists until a large pulled layer is on disk. It is durable before the layer is published, and contains the boot id
-/// of the kernel whose page cache has the layer.
+/// `manifest` is its canonical encoding, `chunks` the chunk index, and `files` the `FileList`. `Durability` may add a marker.
 struct LayerDirectory: Sendable, Hashable {
-    /// Up to this many new files are synced individually; for more, syncing the whole file system is cheaper.
-    static let filesSyncedSinglyMax = 32
-
     let path: String
 
     var manifestPath: String { path + "/manifest" }
     var chunksPath: String { path + "/chunks" }
     var fileListPath: String { path + "/files" }
-    private var markPath: String { path + "/unsynced" }
 
     // MARK: Content
 
@@ -65,32 +58,6 @@ struct LayerDirectory: Sendable, Hashable {
 
     func set(_ flag: Flag) {
         try? ExtendedAttributes.set(UserNamespace.attributePrefix + flag.rawValue, to: [1], at: path, shown: path)
-    }
-
-    // MARK: Durability
-
-    /// Durably marks the layer as not yet synced.
-    func markUnsynced(_ disk: DiskCalls) throws(SnapshotError) {
-        try FileDescriptor.create(markPath, content: Self.bootID() ?? []).sync(markPath, disk)
-        try syncDirectory(path, disk)
-    }
-
-    /// The inode of the file that marks the layer as not synced; nil if there is none.
-    var unsyncedMark: UInt64? { stat.of(markPath).map { UInt64($0.st_ino) } }
-
-    /// Removes the marker only if it has this inode, because the layer's directory may have been replaced.
-    func removeMark(_ inode: UInt64, _ disk: DiskCalls) {
-        if unsyncedMark == inode { _ = disk.unlink(markPath) }
-    }
-
-    /// Whether the layer was marked since the last boot, so that the page cache has all of it.
-    func isInPageCache() throws(SnapshotError) -> Bool {
-        guard let boot = Self.bootID() else { return false }
-        return try readFile(markPath) == boot
-    }
-
-    static func bootID() -> [UInt8]? {
-        FileDescriptor.text(at: "/proc/sys/kernel/random/boot_id").flatMap { $0.isEmpty ? nil : Array($0.utf8) }
     }
 }
 

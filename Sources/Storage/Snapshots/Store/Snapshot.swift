@@ -1,6 +1,7 @@
 package import ClusterModel
 internal import OCI
 internal import Synchronization
+internal import Tasks
 internal import Transfer
 
 /// A writable overlay mount on top of a chain, which `SnapshotStore.commit` turns into a layer.
@@ -14,6 +15,8 @@ package final class ActiveSnapshot: Sendable {
     let lowers: [UnpackedLayer]
     /// Writers may report their byte counts here, which starts write-back early and shortens the commit.
     package let writes: PendingWrites
+    /// The account of the layer that it becomes.
+    let account: (any DiskAccount)?
     private let isOpen = Mutex(true)
 
     /// The mounted root directory.
@@ -27,8 +30,9 @@ package final class ActiveSnapshot: Sendable {
 
     init(
         chain: LayerChain, directory: String, rootEntry: LayerEntry, pinned: [Digest], writes: PendingWrites,
-        lowers: [UnpackedLayer]
+        lowers: [UnpackedLayer], account: (any DiskAccount)?
     ) {
+        self.account = account
         self.lowers = lowers
         self.writes = writes
         self.chain = chain

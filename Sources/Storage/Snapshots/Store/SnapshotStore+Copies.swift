@@ -19,7 +19,7 @@ extension SnapshotStore {
         isStopped: @escaping @Sendable () -> Bool
     ) throws -> LayerDescriptor {
         // The mount's directory has been charged for these files.
-        let staged = try DiskWrite.$account.withValue(nil) { try StagedLayer(in: self) }
+        let staged = try StagedLayer(in: self, chargedTo: .node)
         defer { staged.remove() }
         let index = LayerEntry(path: LayerManifest.mountIndexName, mode: 0o600, kind: try staged.add(sources.encoded))
         let whole = try layerManifest(scan.manifest.entries + [index])

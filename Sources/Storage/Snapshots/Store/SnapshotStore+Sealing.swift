@@ -1,7 +1,9 @@
 package import ClusterModel
+internal import ContentStore
 internal import Files
 internal import Glibc
 package import OCI
+internal import Synchronization
 internal import Tasks
 internal import Transfer
 
@@ -20,10 +22,10 @@ extension SnapshotStore {
     /// Without it, the layer must be one that can be recreated, and many files are synced later.
     func seal(
         _ manifest: LayerManifest, in directory: LayerDirectory, new: NewFiles, _ writes: PendingWrites?,
-        table: ChunkTable? = nil
+        table: ChunkTable? = nil, chargedTo account: (any DiskAccount)?
     ) throws(SnapshotError) {
         guard !contains(manifest.id) else {
-            DiskWrite.account?.used(path(of: manifest.id))
+            account?.used(path(of: manifest.id))
             return cache(manifest)
         }
         var (keys, moved, rest) = ([FileKey](), [(key: FileKey, size: Int64, path: [UInt8])](), new.paths)
@@ -41,11 +43,9 @@ extension SnapshotStore {
             try ChunkIndexFile.write(table ?? ChunkTable(manifest), to: directory.chunksPath)
             try files.insert(moved, from: new.root)
             try directory.markSealed()
-            let unsynced = files.unsynced(among: keys)
-            let isDurable = try sync(unsynced, of: directory, writes)
-            if isDurable { files.markSynced(unsynced) }
-            try publish(directory, as: manifest, isDurable: isDurable)
-            if !isDurable { startWriteBack(of: manifest.id, files: unsynced) }
+            let unsynced: Set<FileKey>? = try durability.sync(directory, files: keys, in: files, writes)
+            try publish(directory, as: manifest, isDurable: unsynced == nil, chargedTo: account)
+            if let unsynced { durability.syncLater(self.directory(of: manifest.id), files: unsynced, in: self) }
         } catch {
             // The disk may be full.
             files.release(moved.map(\.key))
@@ -55,27 +55,37 @@ extension SnapshotStore {
         cache(manifest)
     }
 
-    /// Syncs a layer's files and its directory, or else marks it as unsynced; returns which.
-    private func sync(
-        _ unsynced: Set<FileKey>, of directory: LayerDirectory, _ writes: PendingWrites?
-    ) throws(SnapshotError) -> Bool {
-        guard directory.unsyncedMark == nil else { return false }
-        let manifest = try FileDescriptor.file(directory.manifestPath, O_RDONLY)
-        manifest.startWriteback()
-        guard unsynced.count <= LayerDirectory.filesSyncedSinglyMax, try files.sync(unsynced) else {
-            if let writes { try writes.sync() } else { try directory.markUnsynced(disk) }
-            return writes != nil
+    /// Moves a layer's directory into the store and, if `isDurable`, syncs the parent directory.
+    ///
+    /// An existing copy of the layer is kept.
+    func publish(
+        _ made: LayerDirectory, as manifest: LayerManifest, isDurable: Bool = true,
+        chargedTo account: (any DiskAccount)?
+    ) throws(SnapshotError) {
+        let (layer, target) = (manifest.id, directory(of: manifest.id).path)
+        var code = disk.rename(made.path, target)
+        if code != 0, errno == ENOTEMPTY || errno == EEXIST {
+            if contains(layer) {
+                FileTree.remove(made.path)
+                return
+            }
+            // The target was partly deleted by hand, since layers only ever appear complete.
+            FileTree.remove(target)
+            code = disk.rename(made.path, target)
         }
-        try manifest.sync(directory.manifestPath, disk)
-        try syncDirectory(directory.path, disk)
-        return true
+        guard code == 0 else { throw .last("rename", target) }
+        account?.stored(target, bytes: manifest.contentBytes)
+        state.withLock { if contains(layer) { $0.inventory.add(layer, bytes: manifest.dataBytes) } }
+        if isDurable { try syncDirectory(root + "/layers", disk) }
     }
 
     /// Creates a layer from copies of a directory's files, without its sockets and its own metadata.
     package func importDirectory(_ path: String) throws -> LayerDescriptor {
         var scanner = TreeScanner(form: .plain)
         try scanner.scan(FileDescriptor.file(path, O_RDONLY | O_DIRECTORY))
-        let (manifest, staged) = (try buildLayerManifest(scanner.entries.dropLast()), try StagedLayer(in: self))
+        let (manifest, staged) = (
+            try buildLayerManifest(scanner.entries.dropLast()), try StagedLayer(in: self, chargedTo: .node)
+        )
         defer { staged.remove() }
         var sources = FileLocations()
         sources.add(manifest, at: path)
@@ -83,38 +93,8 @@ extension SnapshotStore {
         return try staged.seal(manifest)
     }
 
-    // MARK: Unsynced layers
-
     /// Lists the layers that are not known to be on disk yet.
     package func unsyncedLayers() throws -> [Digest] {
-        try list().filter { directory(of: $0).unsyncedMark != nil }
-    }
-
-    /// Checks the layers that an earlier process left unsynced; damaged ones become partial pulls.
-    func recoverUnsynced(_ layers: [Digest]) throws {
-        let (inspector, unsynced) = (LayerInspector(of: self), layers.filter { directory(of: $0).unsyncedMark != nil })
-        // Without a reboot, the page cache still has everything that the earlier process wrote.
-        for layer in unsynced where try contains(layer) && !directory(of: layer).isInPageCache() {
-            try inspector.quarantineNow(layer)
-        }
-        if quarantineCount > 0 {
-            // The files of a layer with a torn manifest, and of one that shared a torn file, were not verified.
-            try files.releaseAll()
-            try collectFiles()
-        }
-        for layer in unsynced {
-            let keys = Set(try fileList(of: layer).files.map(\.key))
-            files.markUnsynced(keys)
-            startWriteBack(of: layer, files: keys)
-        }
-    }
-
-    private func startWriteBack(of layer: Digest, files keys: Set<FileKey>) {
-        guard let mark = directory(of: layer).unsyncedMark else { return }
-        writeBack.start { [self] in
-            // If the layer was removed, its files may have been collected and written again.
-            if directory(of: layer).unsyncedMark == mark { files.markSynced(keys) }
-            withRemovalsBlocked { directory(of: layer).removeMark(mark, disk) }
-        }
+        try list().filter { !durability.isDurable(directory(of: $0)) }
     }
 }

@@ -2,6 +2,7 @@ package import ClusterModel
 internal import Files
 internal import Glibc
 internal import OCI
+package import Tasks
 internal import Transfer
 
 extension SnapshotStore {
@@ -10,13 +11,15 @@ extension SnapshotStore {
     /// End it with `commit` or `discard`.
     ///
     /// - Throws: `SnapshotError` if a layer is missing, the disk is full or the mount fails.
-    package func prepare(over chain: LayerChain) throws -> ActiveSnapshot { try mount(chain, isWritable: true) }
+    package func prepare(over chain: LayerChain, chargedTo account: (any DiskAccount)?) throws -> ActiveSnapshot {
+        try mount(chain, isWritable: true, account)
+    }
 
     /// Returns a read-only snapshot of `chain`.
     ///
     /// - Throws: `SnapshotError` if a layer is missing, the disk is full or the mount fails.
-    package func view(of chain: LayerChain) throws -> ViewSnapshot {
-        let mounted = try mount(chain, isWritable: false)
+    package func view(of chain: LayerChain, chargedTo account: (any DiskAccount)?) throws -> ViewSnapshot {
+        let mounted = try mount(chain, isWritable: false, account)
         return ViewSnapshot(path: mounted.path, chain: chain) {
             [self, directory = mounted.directory, pinned = mounted.pinned, lowers = mounted.lowers] in
             release(directory, pinned, lowers)
@@ -28,14 +31,14 @@ extension SnapshotStore {
         if work.close() { release(work.directory, work.pinned, work.lowers) }
     }
 
-    private func mount(_ chain: LayerChain, isWritable: Bool) throws -> ActiveSnapshot {
-        let stack = try DerivedSnapshots(in: self).stackable(chain)
+    private func mount(_ chain: LayerChain, isWritable: Bool, _ account: (any DiskAccount)?) throws -> ActiveSnapshot {
+        let stack = try DerivedSnapshots(in: self, chargedTo: account).stackable(chain)
         let (pinned, relative) = (chain.layers.map(\.id) + stack, "work/\(nextNumber())")
         let (directory, upper) = (root + "/" + relative, relative + "/upper")
         var lowers: [UnpackedLayer] = []
         try pin(pinned)
         do {
-            let (writes, manifests) = (try PendingWrites(in: root, writeBack), try stack.map(manifest))
+            let (writes, manifests) = (try durability.beginWrites(), try stack.map(manifest))
             for manifest in manifests { lowers.append(try unpack(manifest)) }
             for name in ["", "/upper", "/merged"] + (isWritable ? ["/work"] : []) {
                 try makeDirectory(directory + name)
@@ -53,8 +56,8 @@ extension SnapshotStore {
                     upper: isWritable ? upper : nil, work: isWritable ? relative + "/work" : nil,
                     target: relative + "/merged", links: relative + "/links"))
             return ActiveSnapshot(
-                chain: chain, directory: directory, rootEntry: rootEntry, pinned: pinned, writes: writes, lowers: lowers
-            )
+                chain: chain, directory: directory, rootEntry: rootEntry, pinned: pinned, writes: writes,
+                lowers: lowers, account: account)
         } catch {
             release(directory, pinned, lowers)
             throw error
@@ -115,7 +118,7 @@ extension SnapshotStore {
         guard !entries.isEmpty else { return nil }
         let manifest = try buildLayerManifest(entries)
         if let written = changes.filesBesideCopies {
-            try seal(manifest, in: work.layer, new: written, work.writes)
+            try seal(manifest, in: work.layer, new: written, work.writes, chargedTo: work.account)
             directory(of: manifest.id).set(.copied)
         } else {
             try changes.makeDirectory(equalTo: manifest)
@@ -127,7 +130,7 @@ extension SnapshotStore {
     }
 
     /// Returns the empty layer, which a step without changes adds so that every history entry has a layer.
-    package func emptyLayer() throws -> LayerDescriptor { try DerivedSnapshots(in: self).build([]) }
+    package func emptyLayer() throws -> LayerDescriptor { try DerivedSnapshots(in: self, chargedTo: .node).build([]) }
 }
 
 extension LayerManifest {

@@ -28,7 +28,7 @@ extension SnapshotStore {
         let unpacked = try UnpackedLayer(
             layer, files: records.compactMap(\.self), from: hasIndex ? .manifestWithGitIndex : .manifest,
             in: files.unpackedPath)
-        unpacked.update { $0.earlierFailures = writeBack.failures }
+        durability.beginWrites(to: unpacked)
         do {
             try makeDirectory(unpacked.root)
             try LayerMaterializer(manifest: manifest, layer: layer, store: self, indexed: (unpacked, records))
@@ -58,7 +58,7 @@ extension SnapshotStore {
         defer { unpin([manifest.id]) }
         try unpacking.withLock(manifest.id) {
             if contains(manifest.id) {
-                DiskWrite.account?.used(path(of: manifest.id))
+                work.account?.used(path(of: manifest.id))
                 // Later layers may have recorded the inodes of that directory.
                 if isUnpacked(manifest.id) { return try LayerVerifier(of: self).verify(manifest.id) }
             }
@@ -72,43 +72,20 @@ extension SnapshotStore {
                 try makeDirectory(work.layer.path)
                 try work.layer.write(manifest)
                 try ChunkIndexFile.write(ChunkTable(manifest), to: work.layer.chunksPath)
-                try sync(unpacked, of: manifest, work)
+                try durability.sync(unpacked, in: files.unpackedPath, of: manifest, work)
             } catch {
                 FileTree.remove(unpacked.path)
                 throw error
             }
-            unpacked.update {
-                $0.isComplete = true
-                $0.isSynced = true
-            }
+            unpacked.update { $0.isComplete = true }
             files.add(records, of: unpacked)
             files.insert(unpacked)
-            do { try publish(work.layer, as: manifest) } catch {
+            do { try publish(work.layer, as: manifest, chargedTo: work.account) } catch {
                 files.retire(manifest.id)
                 throw error
             }
         }
         cache(manifest)
-    }
-
-    private func sync(_ unpacked: UnpackedLayer, of manifest: LayerManifest, _ work: ActiveSnapshot) throws {
-        // A Git index relies on the inodes of lower layers too.
-        guard manifest.entries.count <= LayerDirectory.filesSyncedSinglyMax, manifest.entries.gitWorkTrees.isEmpty
-        else {
-            try work.writes.sync()
-            for lower in work.lowers { lower.markSynced(writeBack) }
-            return
-        }
-        let root = try FileDescriptor.directory(unpacked.root)
-        let own = [work.layer.manifestPath, work.layer.path, unpacked.indexPath, unpacked.path, files.unpackedPath]
-        var opened = try own.map { try FileDescriptor.file($0, O_RDONLY) } + [root]
-        for entry in manifest.entries {
-            switch entry.kind {
-            case .file, .directory: opened.append(try root.file(beneath: entry.path, O_RDONLY | O_NONBLOCK))
-            default: break
-            }
-        }
-        try FileDescriptor.sync(opened, unpacked.root, disk)
     }
 
     /// Whether two read-only views of a store have found the same directories, and none is being filled or emptied.

@@ -4,7 +4,7 @@ internal import Files
 internal import Glibc
 internal import OCI
 internal import Synchronization
-internal import Tasks
+package import Tasks
 package import Transfer
 
 /// A layer under construction: the content of its files comes first, and its entries at the end.
@@ -32,16 +32,17 @@ package final class StagedLayer: Sendable {
     private let path: String
     private let writes: PendingWrites
     /// All bytes count, stored already or not, so that a limit does not tell what files other scopes have.
-    private let charged = DiskWrite()
+    private let charged: DiskWrite
     private let lease: Mutex<FileStore.Lease?>
     private let new: Mutex<NewFiles>
     private let numbers = Atomic(0)
 
     /// Creates a staging directory; any that a crash leaves are removed at the next start.
-    package init(in store: SnapshotStore) throws {
+    package init(in store: SnapshotStore, chargedTo account: (any DiskAccount)?) throws {
+        charged = DiskWrite(chargedTo: account)
         self.store = store
         path = store.stagingPath()
-        writes = try PendingWrites(in: store.root, store.writeBack)
+        writes = try store.durability.beginWrites()
         lease = Mutex(FileStore.Lease(in: store.files))
         new = Mutex(NewFiles(root: path))
         try makeDirectory(path)
@@ -101,7 +102,7 @@ package final class StagedLayer: Sendable {
         of entries: [LayerEntry], from sources: FileLocations, isStopped: @Sendable () -> Bool
     ) throws(SnapshotError) {
         try ParallelWork.forEach(entries.count, inBatchesOf: 64) { batch throws(SnapshotError) in
-            guard !isStopped() else { throw .unsupported(path: path, "the operation was cancelled") }
+            guard !isStopped() else { throw .cancelled }
             for entry in entries[batch] {
                 guard case .file(let size, let content) = entry.kind, isMissing(entry.kind) else { continue }
                 let (name, file) = try makeFile()
@@ -146,7 +147,8 @@ package final class StagedLayer: Sendable {
     @discardableResult
     func seal(_ manifest: LayerManifest, defersSync: Bool = false) throws(SnapshotError) -> LayerDescriptor {
         try store.seal(
-            manifest, in: LayerDirectory(path: path + "/layer"), new: new.withLock(\.self), defersSync ? nil : writes)
+            manifest, in: LayerDirectory(path: path + "/layer"), new: new.withLock(\.self), defersSync ? nil : writes,
+            chargedTo: charged.account)
         charged.end()
         return manifest.layerDescriptor
     }

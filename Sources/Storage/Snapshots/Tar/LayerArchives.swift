@@ -5,7 +5,7 @@ internal import Dispatch
 internal import Files
 internal import Glibc
 package import OCI
-internal import Tasks
+package import Tasks
 internal import Transfer
 
 /// Imports and exports layers as OCI layer archives.
@@ -21,12 +21,15 @@ package struct LayerArchives: Sendable {
     /// - Parameters:
     ///   - tar: the archive, optionally compressed with gzip or zstd. It may block, and is read to its end.
     ///   - diffID: the expected digest of the uncompressed archive, if known.
+    ///   - account: the share of the disk that its files count toward.
     /// - Returns: the input of `plan` and `importLayer`.
     /// - Throws: `ArchiveError` for a corrupt archive; `SnapshotError` for disk errors; `DiskShareError`; the errors of
     ///   `tar`.
-    package func unpack(_ tar: any ByteSource, diffID: Digest?) async throws -> UnpackedArchive {
+    package func unpack(
+        _ tar: any ByteSource, diffID: Digest?, chargedTo account: (any DiskAccount)?
+    ) async throws -> UnpackedArchive {
         try await BlockingThread.run {
-            let staging = try StagedLayer(in: store)
+            let staging = try StagedLayer(in: store, chargedTo: account)
             do {
                 let stream = ArchiveStream(tar, .hashed)
                 let entries = try ArchiveEntries(stream) { try write($0, from: &$1, in: staging) }

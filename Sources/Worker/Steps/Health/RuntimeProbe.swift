@@ -129,7 +129,7 @@ package final class RuntimeProbe: Sendable {
     }
 
     private func prepare() throws -> (SelfTestStep, base: LayerDescriptor) {
-        let work = try snapshots.prepare(over: .scratch)
+        let work = try snapshots.prepare(over: .scratch, chargedTo: .node)
         defer { snapshots.discard(work) }
         let step = try SelfTestStep(writingBaseTo: work.path)
         let result = try LayerManifest(entries: step.expected).id

@@ -5,6 +5,7 @@ internal import GoFormats
 internal import Interfaces
 internal import LLB
 internal import Snapshots
+internal import Tasks
 
 /// The mounts of a step: prepared before it runs, and committed or discarded afterwards.
 ///
@@ -228,7 +229,7 @@ final class StepMounts {
 
     private func prepare(_ mount: Pb_Mount) throws -> ActiveSnapshot {
         let chain = try input(mount)
-        let work = try snapshots.prepare(over: chain)
+        let work = try snapshots.prepare(over: chain, chargedTo: .current)
         works.append(work)
         shown[Self.components(mount.dest)] = .work(work)
         if let index = try outputIndex(mount) {
@@ -242,7 +243,7 @@ final class StepMounts {
         let isView = mount.readonly && !hasNested
         if isView {
             let chain = try input(mount)
-            let view = try snapshots.view(of: chain)
+            let view = try snapshots.view(of: chain, chargedTo: .current)
             views.append(view)
             shown[Self.components(mount.dest)] = .unchanged(chain)
             if let index = try outputIndex(mount) { outputs.append((index, .unchanged(chain))) }

@@ -5,11 +5,7 @@ internal import Glibc
 internal import Synchronization
 internal import Tasks
 
-/// Syncs large pulled layers in the background while they are in use: they can be pulled again, and the disk is slower
-/// than the network.
-///
-/// Until it is synced, a layer has a marker (`LayerDirectory`). A killed process loses nothing. After a power failure,
-/// each marked layer is verified at startup, and a damaged one moves to `pulls`, where a pull can resume it.
+/// Syncs the store's file system for `Durability`, at once or in the background, and counts the failures.
 final class WriteBack: Sendable {
     typealias Item = @Sendable () -> Void
 
@@ -21,7 +17,7 @@ final class WriteBack: Sendable {
     }
 
     /// A directory on the file system to sync.
-    private let root: String
+    let root: String
     private let disk: DiskCalls
     private let state = Mutex(State())
 
@@ -94,9 +90,8 @@ package final class PendingWrites: Sendable {
     private let writeBack: WriteBack
     private let bytes = Atomic<Int64>(0)
 
-    /// Opens a descriptor on `directory`, which must be in the store.
-    init(in directory: String, _ writeBack: WriteBack) throws(SnapshotError) {
-        descriptor = try FileDescriptor.directory(directory)
+    init(_ writeBack: WriteBack) throws(SnapshotError) {
+        descriptor = try FileDescriptor.directory(writeBack.root)
         self.writeBack = writeBack
     }
 

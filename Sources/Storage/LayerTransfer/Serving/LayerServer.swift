@@ -1,5 +1,6 @@
 package import ClusterModel
 package import OCI
+package import Snapshots
 internal import Tasks
 package import Transfer
 

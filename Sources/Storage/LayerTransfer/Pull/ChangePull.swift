@@ -1,5 +1,6 @@
 internal import ClusterModel
 internal import OCI
+internal import Snapshots
 internal import Tasks
 internal import Transfer
 

@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import Snapshots
 internal import Synchronization
 internal import Tasks
 internal import Transfer

@@ -1,4 +1,5 @@
 internal import OCI
+internal import Snapshots
 internal import Transfer
 
 /// The earlier versions of a layer's files, as bases for delta transfers.

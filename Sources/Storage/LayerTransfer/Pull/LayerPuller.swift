@@ -1,9 +1,8 @@
 internal import ClusterModel
-internal import Files
-internal import Glibc
 package import OCI
+package import Snapshots
 internal import Synchronization
-internal import Tasks
+package import Tasks
 package import Transfer
 
 /// Pulls layers, partial layers and manifests from their holders into this node's store.
@@ -17,14 +16,12 @@ package final class LayerPuller: Sendable {
     /// The timeouts for holders.
     private let limits: TransferLimits
     /// Recently fetched manifests of layers that are not on this node.
-    private let manifestCache = Mutex(FIFOCache<LayerManifest>(costMax: cachedEntriesMax))
+    private let manifestCache = Mutex(ManifestCache(entriesMax: cachedEntriesMax))
 
     /// Creates a puller.
     ///
     /// Pullers of one store never pull the same layer at once; each has its own manifest cache.
-    package init(
-        into store: SnapshotStore, limits: TransferLimits = TransferLimits()
-    ) {
+    package init(into store: SnapshotStore, limits: TransferLimits = TransferLimits()) {
         self.store = store
         self.limits = limits
     }
@@ -39,9 +36,10 @@ package final class LayerPuller: Sendable {
     /// - Throws: `PullFailure` if the holders do not send all of it; `SnapshotError` for disk errors;
     ///   `CancellationError`.
     package func pull(
-        _ id: Digest, from holders: [LayerHolder], observer: PullObserver = PullObserver()
+        _ id: Digest, from holders: [LayerHolder], observer: PullObserver = PullObserver(),
+        chargedTo account: (any DiskAccount)?
     ) async throws {
-        try await pullOnce(id) { directory in try await pull(id, nil, from: holders, in: directory, observer) }
+        try await pullOnce(id) { try await pull(id, nil, from: holders, account, observer) }
         manifestCache.withLock { $0.remove(id) }
     }
 
@@ -49,11 +47,10 @@ package final class LayerPuller: Sendable {
     ///
     /// Otherwise it behaves like the pull of a whole layer.
     package func pull(
-        _ part: PartialLayer, from holders: [LayerHolder], observer: PullObserver = PullObserver()
+        _ part: PartialLayer, from holders: [LayerHolder], observer: PullObserver = PullObserver(),
+        chargedTo account: (any DiskAccount)?
     ) async throws {
-        try await pullOnce(part.manifest.id) { directory in
-            try await pull(part.whole, part, from: holders, in: directory, observer)
-        }
+        try await pullOnce(part.manifest.id) { try await pull(part.whole, part, from: holders, account, observer) }
     }
 
     /// Verifies and stores chunks by their ordinals, from any thread; returns false if one is corrupt.
@@ -63,13 +60,12 @@ package final class LayerPuller: Sendable {
     ///
     /// `download` gets the ordinals of the chunks that no local layer has, and must pass each of them to the sink.
     package func pull(
-        _ manifest: LayerManifest, observer: PullObserver = PullObserver(),
+        _ manifest: LayerManifest, observer: PullObserver = PullObserver(), chargedTo account: (any DiskAccount)?,
         download: (_ missing: [Digest: Int], _ sink: @escaping ChunkSink) async throws -> Void
     ) async throws {
-        try await pullOnce(manifest.id) { directory in
+        try await pullOnce(manifest.id) {
             let (target, missing) = try await BlockingThread.runPooled { [self] in
-                let target = try PulledLayer(manifest, in: directory, of: store)
-                try target.layer.write(manifest)
+                let target = try PulledLayer(manifest, in: store, chargedTo: account)
                 try target.mark()
                 return (target, try reuseLocalChunks(target, observer).missing)
             }
@@ -82,10 +78,7 @@ package final class LayerPuller: Sendable {
                 return true
             }
             guard rest.withLock(\.isEmpty) else { throw PullFailure(holdersTried: 1, reason: "chunks are missing") }
-            try await BlockingThread.runPooled {
-                try target.seal()
-                FileTree.remove(directory)
-            }
+            try await BlockingThread.runPooled { try target.seal() }
         }
     }
 
@@ -105,28 +98,17 @@ package final class LayerPuller: Sendable {
         return manifest
     }
 
-    /// Calls `pull` with the staging directory of layer `id`, unless the layer exists or another pull delivers it.
-    private func pullOnce(_ id: Digest, _ pull: (_ directory: String) async throws -> Void) async throws {
+    /// Calls `pull`, unless the layer exists or another pull delivers it.
+    private func pullOnce(_ id: Digest, _ pull: () async throws -> Void) async throws {
         if store.contains(id) { return }
-        let lock = store.partialPulls.locks.request(id)
-        defer { lock.release() }
-        try await lock.wait()
-        guard !store.contains(id) else { return }
-        let directory = store.partialPulls.path(of: id)
-        do {
-            try await pull(directory)
-        } catch let error as SnapshotError {
-            // Remove the partial layer, since the disk may be full.
-            FileTree.remove(directory)
-            throw error
-        }
+        try await store.partialPulls.withLock(id) { if !store.contains(id) { try await pull() } }
     }
 
     // MARK: One pull
 
-    /// Pulls layer `id`, or part of it, into `directory`, and moves it into the store.
+    /// Pulls layer `id`, or part of it, and moves it into the store.
     private func pull(
-        _ id: Digest, _ part: PartialLayer?, from holders: [LayerHolder], in directory: String,
+        _ id: Digest, _ part: PartialLayer?, from holders: [LayerHolder], _ account: (any DiskAccount)?,
         _ observer: PullObserver
     ) async throws {
         var candidates = holders.filter(\.isKnown) + holders.filter { !$0.isKnown }
@@ -134,11 +116,10 @@ package final class LayerPuller: Sendable {
         let manifest: LayerManifest
         if let part {
             manifest = part.manifest
-        } else if let known = stagedManifest(id, in: directory) ?? manifestCache.withLock({ $0[id] }) {
+        } else if let known = store.partialPulls.manifest(of: id) ?? manifestCache.withLock({ $0[id] }) {
             manifest = known
         } else {
-            let answer = try await getManifest(
-                of: id, from: &candidates, holdersTried: holders.count, observer)
+            let answer = try await getManifest(of: id, from: &candidates, holdersTried: holders.count, observer)
             manifest = answer.manifest
             first = (answer.holder, answer.stream)
         }
@@ -150,16 +131,12 @@ package final class LayerPuller: Sendable {
         }
         while let other = store.partialPulls.begin(manifest) {
             closeIdleStream()
-            let lock = store.partialPulls.locks.request(other)
-            defer { lock.release() }
-            try await lock.wait()
+            try await store.partialPulls.withLock(other) {}
         }
         defer { store.partialPulls.end(manifest.id) }
         let answered = ContinuousClock.now
         let target = try await BlockingThread.runPooled { [store] in
-            let target = try PulledLayer(manifest, in: directory, of: store)
-            try target.layer.write(manifest)
-            return target
+            try PulledLayer(manifest, in: store, chargedTo: account)
         }
         async let marked: Void = BlockingThread.runPooled { try target.mark() }
         var (missing, old) = try await BlockingThread.runPooled { [self] in
@@ -186,10 +163,7 @@ package final class LayerPuller: Sendable {
         }
         first.take()?.stream.reset()
         try await marked
-        try await BlockingThread.runPooled {
-            try target.seal()
-            FileTree.remove(directory)
-        }
+        try await BlockingThread.runPooled { try target.seal() }
     }
 
     /// Fetches deltas of changed chunks from the first holder; returns the ordinals that were stored.
@@ -228,11 +202,6 @@ package final class LayerPuller: Sendable {
             }
         }
         return stored.withLock { $0 }
-    }
-
-    /// Reads the manifest that an interrupted pull left, if any.
-    private func stagedManifest(_ id: Digest, in directory: String) -> LayerManifest? {
-        try? LayerDirectory(path: directory + "/layer").manifest(of: id)
     }
 
     /// Reuses local chunks; returns the ordinals that are still missing, and their delta bases.

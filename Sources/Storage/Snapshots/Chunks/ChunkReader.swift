@@ -1,16 +1,16 @@
 internal import Files
 internal import OCI
-internal import Transfer
+package import Transfer
 
 /// Reads chunks of a committed layer.
 ///
 /// Layer order is fastest, because adjacent chunks share open files and reads.
-struct ChunkReader: ~Copyable {
+package struct ChunkReader: ~Copyable {
     private let manifest: LayerManifest
     private let files: FileStore
     private var file: (entry: Int, descriptor: FileDescriptor)?
 
-    init(_ manifest: LayerManifest, in store: SnapshotStore) {
+    package init(_ manifest: LayerManifest, in store: SnapshotStore) {
         self.manifest = manifest
         files = store.files
     }
@@ -18,7 +18,7 @@ struct ChunkReader: ~Copyable {
     /// Fills `buffer` with unverified bytes from a file of the layer.
     ///
     /// - Throws: `SnapshotError` if the file is missing or too short.
-    mutating func read(
+    package mutating func read(
         into buffer: UnsafeMutableRawBufferPointer, from location: ChunkTable.Location
     ) throws(SnapshotError) {
         let file = try open(location.entry)
@@ -28,7 +28,7 @@ struct ChunkReader: ~Copyable {
     }
 
     /// Fills `buffer` with the concatenated `chunks`, whose total size it must have.
-    mutating func read(
+    package mutating func read(
         _ chunks: [ChunkTable.Chunk], into buffer: UnsafeMutableRawBufferPointer
     ) throws(SnapshotError) {
         var runs = Runs(chunks)
@@ -48,7 +48,7 @@ struct ChunkReader: ~Copyable {
 
     /// Reads the concatenated `chunks` into messages with up to `bytesMax` payload bytes, each prefixed with its
     /// `head`.
-    mutating func messages(
+    package mutating func messages(
         of chunks: [ChunkTable.Chunk], bytesMax: Int, head: (_ number: Int) -> [UInt8]
     ) throws(SnapshotError) -> [[UInt8]] {
         var runs = Runs(chunks)

@@ -3,7 +3,7 @@ internal import Glibc
 package import OCI
 internal import Synchronization
 internal import Tasks
-internal import Transfer
+package import Transfer
 
 /// The unfinished pulls of a store: their data on disk, and a lock per layer.
 ///
@@ -26,10 +26,27 @@ package final class PartialPulls: Sendable {
     /// Returns the directory of a layer's pull, which need not exist yet.
     func path(of layer: Digest) -> String { root + "/pulls/" + layer.hex }
 
+    /// Runs a pull once no other one of the layer is running; after a disk error, its data is removed.
+    package func withLock(_ layer: Digest, _ pull: () async throws -> Void) async throws {
+        let lock = locks.request(layer)
+        defer { lock.release() }
+        try await lock.wait()
+        do { try await pull() } catch let error as SnapshotError {
+            // The disk may be full.
+            FileTree.remove(path(of: layer))
+            throw error
+        }
+    }
+
+    /// Reads the manifest that an interrupted pull has left, if any.
+    package func manifest(of layer: Digest) -> LayerManifest? {
+        try? LayerDirectory(path: path(of: layer) + "/layer").manifest(of: layer)
+    }
+
     /// Registers a pull until `end`, unless most of a running one consists of its files; returns that one's layer.
     ///
     /// A build context and its copy are such a pair. The later pull finds the files in the store if it waits.
-    func begin(_ manifest: LayerManifest) -> Digest? {
+    package func begin(_ manifest: LayerManifest) -> Digest? {
         guard manifest.contentBytes >= Self.sharedBytesMin else { return nil }
         return running.withLock { running in
             let own = running.isEmpty ? [] : Set(manifest.entries.map(\.kind))
@@ -45,7 +62,7 @@ package final class PartialPulls: Sendable {
         }
     }
 
-    func end(_ layer: Digest) { running.withLock { $0[layer] = nil } }
+    package func end(_ layer: Digest) { running.withLock { $0[layer] = nil } }
 
     /// Lists the partly pulled layers, their directories, and whether a pull is running.
     package func list() throws -> [(layer: Digest, path: String, isInUse: Bool)] {

@@ -3,20 +3,22 @@ internal import Files
 internal import Glibc
 internal import OCI
 internal import Synchronization
-internal import Transfer
+package import Tasks
+package import Transfer
 
 /// A layer that is being pulled, in its own directory in `pulls`.
 ///
 /// It has only the files that the store lacks, named by the indices of their entries. Chunks are verified and written in
 /// place, in any order and from several threads. The directory survives restarts. A
 /// resumed pull hashes its content again, which detects torn writes and needs no separate progress record.
-final class PulledLayer: Sendable {
+package final class PulledLayer: Sendable {
     /// Threads contend within a directory, so each has only this many adjacent entries.
     private static let directoryEntries = 512
 
-    let manifest: LayerManifest
-    let table: ChunkTable
-    let layer: LayerDirectory
+    package let manifest: LayerManifest
+    package let table: ChunkTable
+    private let layer: LayerDirectory
+    private let account: (any DiskAccount)?
     fileprivate let snapshots: SnapshotStore
     /// Whether each entry is the first with a content that the store lacks.
     fileprivate let isWanted: [Bool]
@@ -24,8 +26,13 @@ final class PulledLayer: Sendable {
     private let isFresh: Bool
     private let lease: FileStore.Lease
 
-    init(_ manifest: LayerManifest, in directory: String, of store: SnapshotStore) throws(SnapshotError) {
+    /// Begins or resumes a pull; the caller holds the layer's lock of `PartialPulls`.
+    package init(
+        _ manifest: LayerManifest, in store: SnapshotStore, chargedTo account: (any DiskAccount)?
+    ) throws(SnapshotError) {
         self.manifest = manifest
+        self.account = account
+        let directory: String = store.partialPulls.path(of: manifest.id)
         self.directory = directory
         self.snapshots = store
         layer = LayerDirectory(path: directory + "/layer")
@@ -37,6 +44,7 @@ final class PulledLayer: Sendable {
         isWanted = keys.map { $0.map { seen.insert($0).inserted && !store.files.contains($0) } ?? false }
         for path in [directory, layer.path] { try makeDirectory(path) }
         for group in Set(wanted.map { $0 / Self.directoryEntries }) { try makeDirectory(directory + "/\(group)") }
+        try layer.write(manifest)
     }
 
     /// Makes a removed layer a partial pull, whose files are hard links to those that no mountable layer has.
@@ -69,17 +77,17 @@ final class PulledLayer: Sendable {
     }
 
     /// Whether a chunk is part of a file that the store lacks.
-    func needs(_ ordinal: Int) -> Bool { table.locations(of: ordinal).contains { isWanted[$0.entry] } }
+    package func needs(_ ordinal: Int) -> Bool { table.locations(of: ordinal).contains { isWanted[$0.entry] } }
 
     /// Durably marks the layer as unsynced, unless it is small enough to be synced before it is published.
-    func mark() throws(SnapshotError) {
-        if wanted.count > LayerDirectory.filesSyncedSinglyMax { try layer.markUnsynced(snapshots.disk) }
+    package func mark() throws(SnapshotError) {
+        if wanted.count > Durability.filesSyncedSinglyMax { try snapshots.durability.deferSync(of: layer) }
     }
 
     // MARK: Resuming
 
     /// Returns, by ordinal, whether a chunk is needed, and already correct wherever it is needed.
-    func resume() throws(SnapshotError) -> [Bool] {
+    package func resume() throws(SnapshotError) -> [Bool] {
         guard !isFresh else { return [Bool](repeating: false, count: table.chunks.count) }
         var places: [Int: [(ordinal: Int, offset: Int64)]] = [:]
         for ordinal in table.chunks.indices {
@@ -131,7 +139,7 @@ final class PulledLayer: Sendable {
     /// Verifies and stores the chunks of `ranges`, whose bytes are concatenated in `parts`.
     ///
     /// - Returns: the ordinal of the first corrupt chunk, or nil. The chunks before it are stored.
-    func store(_ ranges: [Range<Int>], _ parts: [ArraySlice<UInt8>]) throws(SnapshotError) -> Int? {
+    package func store(_ ranges: [Range<Int>], _ parts: [ArraySlice<UInt8>]) throws(SnapshotError) -> Int? {
         let ordinals = Array(ranges.joined())
         var writer = ChunkWriter(of: self)
         var index = 0
@@ -151,7 +159,7 @@ final class PulledLayer: Sendable {
     }
 
     /// Moves the layer into the store once every chunk is stored; a large one is synced later.
-    func seal() throws(SnapshotError) {
+    package func seal() throws(SnapshotError) {
         var new = NewFiles(root: directory)
         for index in wanted {
             guard case .file(let size, let content) = manifest.entries[index].kind else { continue }
@@ -161,14 +169,15 @@ final class PulledLayer: Sendable {
             defer { withExtendedLifetime(file) {} }
             guard ftruncate(file.number, off_t(size)) == 0 else { throw .last("ftruncate", path(of: index)) }
         }
-        try snapshots.seal(manifest, in: layer, new: new, nil, table: table)
+        try snapshots.seal(manifest, in: layer, new: new, nil, table: table, chargedTo: account)
+        FileTree.remove(directory)
     }
 }
 
 /// Verifies chunks and writes them into the files of a layer that is being pulled.
 ///
 /// Layer order is fastest, because adjacent chunks share open files.
-struct ChunkWriter: ~Copyable {
+package struct ChunkWriter: ~Copyable {
     private let target: PulledLayer
     private var file: (entry: Int, descriptor: FileDescriptor)?
     /// The number of bytes of an incomplete chunk that earlier calls stored.
@@ -176,10 +185,10 @@ struct ChunkWriter: ~Copyable {
     private var hasher = DigestHasher()
     private var checksum: UInt32 = 0
 
-    init(of target: PulledLayer) { self.target = target }
+    package init(of target: PulledLayer) { self.target = target }
 
     /// Verifies and stores one chunk; returns whether it matched its digest.
-    mutating func store(_ ordinal: Int, _ bytes: UnsafeRawBufferPointer) throws(SnapshotError) -> Bool {
+    package mutating func store(_ ordinal: Int, _ bytes: UnsafeRawBufferPointer) throws(SnapshotError) -> Bool {
         guard Digest.of(bytes) == target.table.chunks[ordinal].digest else { return false }
         target.snapshots.checksums.insert(bytes, for: target.table.chunks[ordinal].digest)
         try write(bytes, of: ordinal, isLast: true)

@@ -19,14 +19,11 @@ enum ChunkIndexFile {
     private static let magic = Array("PBCI\u{1}\0\0\0".utf8)
     private static let recordBytes = 24
 
-    /// Returns the index key of a digest.
-    static func key(_ digest: Digest) -> UInt64 { digest.bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) } }
-
     static func write(_ table: ChunkTable, to path: String) throws(SnapshotError) {
         guard !table.chunks.isEmpty else { return }
         let records = table.chunks.map { chunk in
             Record(
-                key: key(chunk.digest), entry: UInt32(chunk.location.entry), length: UInt32(chunk.length),
+                key: chunk.digest.firstWord, entry: UInt32(chunk.location.entry), length: UInt32(chunk.length),
                 offset: UInt64(chunk.location.offset))
         }.sorted { $0.key < $1.key }
         var bytes = [UInt8](repeating: 0, count: magic.count + records.count * recordBytes)

@@ -1,23 +1,23 @@
 internal import Glibc
-internal import OCI
+package import OCI
 internal import Synchronization
-internal import Transfer
+package import Transfer
 
 /// The chunks of a layer that exist in other local layers.
-struct LocalChunks: Sendable {
-    struct Source: Sendable {
-        var ordinal: Int
-        var layer: Digest
+package struct LocalChunks: Sendable {
+    package struct Source: Sendable {
+        package var ordinal: Int
+        package var layer: Digest
         var place: ChunkTable.Location
     }
 
     /// Sorted by layer and file, so that adjacent chunks are read together.
-    let sources: [Source]
+    package let sources: [Source]
 
     /// Looks up the selected chunks of `table` in the indexes of the most recently used layers.
-    init(_ table: ChunkTable, isSelected: [Bool], in store: SnapshotStore) throws {
+    package init(_ table: ChunkTable, isSelected: [Bool], in store: SnapshotStore) throws {
         var wanted = table.chunks.indices.filter { isSelected[$0] }
-            .map { (key: ChunkIndexFile.key(table.chunks[$0].digest), ordinal: $0) }.sorted { $0.key < $1.key }
+            .map { (key: table.chunks[$0].digest.firstWord, ordinal: $0) }.sorted { $0.key < $1.key }
         var sources: [Source] = []
         for layer in store.withInventory(\.recent).prefix(LayerInventory.recentMax) {
             guard !wanted.isEmpty else { break }
@@ -39,7 +39,7 @@ struct LocalChunks: Sendable {
     }
 
     /// Copies the chunks that `target` needs, if they match their digests; returns their ordinals and total size.
-    func copy(
+    package func copy(
         to target: PulledLayer, in store: SnapshotStore
     ) throws(SnapshotError) -> (ordinals: [Int], bytes: Int64) {
         let sources = sources.filter { target.needs($0.ordinal) }

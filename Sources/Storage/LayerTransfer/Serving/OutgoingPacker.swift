@@ -1,5 +1,6 @@
 internal import ClusterModel
 internal import OCI
+internal import Snapshots
 internal import Synchronization
 internal import Transfer
 
@@ -40,9 +41,7 @@ final class OutgoingPacker: Sendable {
 
     /// Returns the manifest as stored on disk, so that both sides can decode it in parallel.
     func manifestMessages() throws -> [OutgoingPack] {
-        guard let encoded = try store.directory(of: id).encodedManifest(of: id) else {
-            throw SnapshotError.corruptLayer(id, "its manifest is missing or corrupt")
-        }
+        let encoded: [UInt8] = try store.encodedManifest(of: id)
         let head = TransferMessage.manifest(total: Int64(encoded.count)).encoded()
         var messages = [OutgoingPack(messages: [head], bytes: 0, contentBytes: 0)]
         for start in stride(from: 0, to: encoded.count, by: TransferMessage.packBytesMax) {

@@ -4,7 +4,7 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-@Suite struct FIFOCacheTests {
+@Suite struct ManifestCacheTests {
     private func manifest(_ prefix: String, time: Int64) throws -> LayerManifest {
         try LayerManifest(
             entries: (0..<1_000).map {
@@ -13,7 +13,7 @@ internal import Transfer
     }
 
     @Test func `the commits of a repository displace each other, but neither their base image nor one in use`() throws {
-        var cache = FIFOCache<LayerManifest>(costMax: 10_000)
+        var cache = ManifestCache(entriesMax: 10_000)
         let (base, commits) = (try manifest("base", time: 0), try (0..<20).map { try manifest("source", time: $0) })
         let evicted = ([base] + commits).flatMap { cache.insert($0) { $0 == commits[0].id } }
         #expect(cache[base.id] != nil)

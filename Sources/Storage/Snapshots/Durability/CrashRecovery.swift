@@ -32,7 +32,7 @@ struct CrashRecovery {
 
     /// Whether a reboot, or the end of a process that was making a layer, may have left files that no layer names.
     func findsUnfinishedLayers() throws -> Bool {
-        guard let boot = LayerDirectory.bootID(), try readFile(root + "/boot") == boot else { return true }
+        guard let boot = Durability.bootID, try readFile(root + "/boot") == boot else { return true }
         return try ["work", "staging", "pulls"].contains { try !listDirectory(root + "/" + $0).isEmpty }
     }
 
@@ -50,7 +50,7 @@ struct CrashRecovery {
             if !isFresh || access(path + "/layer/manifest", F_OK) != 0 { FileTree.remove(path) }
         }
         // On a full disk, the next start examines all loose files again.
-        _ = try? FileDescriptor.create(root + "/boot", content: LayerDirectory.bootID() ?? [])
+        _ = try? FileDescriptor.create(root + "/boot", content: Durability.bootID ?? [])
     }
 
     /// Drops all layers if the format has changed, or if the names of their files are lost.
@@ -88,6 +88,23 @@ struct CrashRecovery {
 }
 
 extension SnapshotStore {
+    /// Checks the layers that an earlier process left unsynced; damaged ones become partial pulls.
+    func recoverUnsynced(_ layers: [Digest]) throws {
+        for layer in layers where try contains(layer) && durability.mayBeTorn(directory(of: layer)) {
+            try LayerInspector(of: self).quarantineNow(layer)
+        }
+        if quarantineCount > 0 {
+            // The files of a layer with a torn manifest, and of one that shared a torn file, were not verified.
+            try files.releaseAll()
+            try collectFiles()
+        }
+        for layer in layers {
+            let keys = Set(try fileList(of: layer).files.map(\.key))
+            durability.noteWritten(keys)
+            durability.syncLater(directory(of: layer), files: keys, in: self)
+        }
+    }
+
     /// Describes a newer or unknown layer format, with a remedy; opening such a store drops layers that may be valid.
     package static func formatProblem(at root: String) -> String? {
         let (path, known) = (root + "/format", CrashRecovery.format)

@@ -1,4 +1,5 @@
 internal import OCI
+internal import Snapshots
 internal import Transfer
 
 /// A batch of missing chunks for one request, with the old chunks that are their likely earlier versions.
