@@ -114,20 +114,22 @@ let package = Package(
         target("Signatures", in: "Sources/System", ["CJose", "CSodium", "Files", "Processes", "Tasks"]),
         target("Sockets", in: "Sources/System", ["CLinux", "Files", "IPAddresses"]),
         target("Tasks", in: "Sources/System", []),
-        target("Telemetry", in: "Sources/System", ["Tasks"]),
+        target("Telemetry", in: "Sources/System", ["Tasks", "Varints"]),
         target("UVLoop", in: "Sources/System", ["CLinux", "CUV", "IPAddresses"]),
+        target("Varints", in: "Sources/System", [], settings: core),
 
         // Values and formats.
         target("Authorization", in: "Sources/Model", ["Admission", "ClusterModel", "GoFormats"]),
-        target("ClusterModel", in: "Sources/Model", ["IPAddresses", "OCI"], settings: core),
+        target("ClusterModel", in: "Sources/Model", ["GoFormats", "IPAddresses", "OCI", "Varints"], settings: core),
+        target("DNS", in: "Sources/Model", ["ClusterModel"]),
         target("GoFormats", in: "Sources/Model", ["CRE2"], settings: core),
         target(
             "Interfaces", in: "Sources/Model",
             [
-                "Admission", "Authorization", "ClusterModel", "LLB", "OCI", "PathPatterns", "SourcePolicies", "Tasks",
-                protobuf,
+                "Admission", "Authorization", "ClusterModel", "GoFormats", "LLB", "OCI", "PathPatterns",
+                "SourcePolicies", "Tasks", protobuf,
             ]),
-        target("LLB", in: "Sources/Model", ["OCI", protobuf]),
+        target("LLB", in: "Sources/Model", ["GoFormats", "OCI", protobuf]),
         target("OCI", in: "Sources/Model", ["COpenSSL", "GoFormats"], settings: core),
         target("PathPatterns", in: "Sources/Model", ["GoFormats"], settings: core),
         target("SourcePolicies", in: "Sources/Model", ["GoFormats", "LLB", protobuf]),
@@ -140,22 +142,22 @@ let package = Package(
         target(
             "Wire", in: "Sources/Transport",
             [
-                "Admission", "ClusterKeys", "ClusterModel", "COpenSSL", "IPAddresses", "Sodium", "UVLoop", deque,
+                "Admission", "ClusterKeys", "ClusterModel", "COpenSSL", "DNS", "IPAddresses", "Sodium", "UVLoop", deque,
                 logging,
             ]),
 
         // Decision logic: no I/O, clock or tasks.
         target("CacheMap", ["ClusterModel", "OCI"], settings: core),
         target("Gossip", ["ClusterModel"], settings: core),
-        target("Scheduler", ["Admission", "CacheMap", "ClusterModel", "GoFormats", "LLB", "OCI", "Solver"]),
-        target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", protobuf]),
-        target("Transfer", ["ClusterModel", "OCI", "PathPatterns"], settings: core),
+        target("Scheduler", ["Admission", "CacheMap", "ClusterModel", "LLB", "OCI", "Solver"]),
+        target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", "Transfer", protobuf]),
+        target("Transfer", ["ClusterModel", "OCI", "PathPatterns", "Varints"], settings: core),
 
         // Containers and file operations.
         target(
             "Worker",
             [
-                "Admission", "Archive", "ClusterModel", "CSeccomp", "CYAML", "Files", "GoFormats", "HTTP",
+                "Admission", "Archive", "ClusterModel", "CSeccomp", "CYAML", "DNS", "Files", "GoFormats", "HTTP",
                 "HTTPServing", "Interfaces", "IPAddresses", "Isolation", "LLB", "OCI", "PathPatterns", "Processes",
                 "Snapshots", "Sockets", "Tasks", "Transfer",
             ]),
@@ -165,13 +167,14 @@ let package = Package(
         target(
             "ContentStore", in: "Sources/Storage", ["CDeflate", "COpenSSL", "ClusterModel", "Files", "OCI", "Tasks"]),
         target("ImageDiff", in: "Sources/Storage", ["Archive", "Files", "OCI", "Registry", "Transfer"]),
-        target("LayerTransfer", in: "Sources/Storage", ["OCI"]),
+        target(
+            "LayerTransfer", in: "Sources/Storage", ["ClusterModel", "CZstd", "OCI", "Snapshots", "Tasks", "Transfer"]),
         target(
             "Registry", in: "Sources/Storage",
             ["ClusterModel", "GoFormats", "HTTP", "Interfaces", "IPAddresses", "OCI", "TextFiles", logging]),
         target(
             "Snapshots", in: "Sources/Storage",
-            ["Archive", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
+            ["Archive", "ClusterModel", "ContentStore", "Files", "OCI", "Tasks", "Transfer"]),
 
         // Frontends, sources and exporters.
         target(
@@ -180,8 +183,8 @@ let package = Package(
         target(
             "GitSource", in: "Sources/Source",
             [
-                "ClusterModel", "Files", "HTTP", "Interfaces", "Isolation", "OCI", "Processes", "Signatures",
-                "Snapshots", "Tasks", "Worker",
+                "ClusterModel", "Files", "GoFormats", "HTTP", "Interfaces", "Isolation", "OCI", "Processes",
+                "Signatures", "Snapshots", "Tasks", "Worker",
             ]),
         target(
             "ImageSource", in: "Sources/Source",
@@ -212,7 +215,7 @@ let package = Package(
             "RemoteCache", in: "Sources/Cache",
             [
                 "CExpat", "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
-                "Interfaces", "LLB", "OCI", "Processes", "Registry", "Solver", "Tasks", "TextFiles",
+                "Interfaces", "LLB", "OCI", "Processes", "Registry", "Sodium", "Tasks", "TextFiles", "Transfer",
             ]),
 
         // Services that the nodes share.
@@ -220,8 +223,8 @@ let package = Package(
             "Bucket", in: "Sources/Services",
             [
                 "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "GoFormats",
-                "HTTP", "Interfaces", "OCI", "RemoteCache", "ReplicatedState", "Scheduler", "Snapshots", "Sodium",
-                "Solver", "Tasks", "Transfer", logging,
+                "HTTP", "Interfaces", "LayerTransfer", "OCI", "RemoteCache", "ReplicatedState", "Scheduler",
+                "Snapshots", "Sodium", "Solver", "Tasks", "Transfer", logging,
             ]),
         target(
             "CacheMounts", in: "Sources/Services",
@@ -233,15 +236,15 @@ let package = Package(
             "Cluster", in: "Sources/Services",
             [
                 "CacheMap", "ClusterKeys", "ClusterModel", "Files", "GoFormats", "Gossip", "Interfaces", "OCI",
-                "ReplicatedState", "Scheduler", "Sodium", "Solver", "Tasks", "Telemetry", "UVLoop", "Wire", logging,
-                protobuf,
+                "ReplicatedState", "Scheduler", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "UVLoop", "Wire",
+                logging, protobuf,
             ]),
         target(
             "ClusterCache", in: "Sources/Services",
             [
                 "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore",
                 "DashboardModel", "Files", "GarbageCollection", "GoFormats", "Gossip", "ImageSource", "Interfaces",
-                "OCI", "PathPatterns", "Processes", "Registry", "Scheduler", "Snapshots", "Solver", "Tasks",
+                "LayerTransfer", "OCI", "Processes", "Registry", "Scheduler", "Snapshots", "Solver", "Tasks",
                 "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
@@ -256,7 +259,7 @@ let package = Package(
                 "Admission", "Cluster", "ClusterModel", "DashboardAssets", "DashboardModel", "Gossip", "HTTP",
                 "HTTPServing", "Interfaces", "OCI", "Tasks", protobuf,
             ]),
-        target("DashboardModel", in: "Sources/Services", ["ClusterModel", "Interfaces", "LLB", "OCI"]),
+        target("DashboardModel", in: "Sources/Services", ["ClusterModel", "GoFormats", "Interfaces", "LLB", "OCI"]),
         target(
             "History", in: "Sources/Services",
             [
@@ -351,16 +354,17 @@ let package = Package(
             "BuildSimulation", in: "Tools",
             [
                 "CacheMap", "CacheMounts", "Cluster", "ClusterCache", "ClusterModel", "Coordinator", "Execution",
-                "GarbageCollection", "GitSource", "GoFormats", "Gossip", "Interfaces", "LLB", "OCI", "Scheduler",
-                "Simulation", "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
+                "GarbageCollection", "GitSource", "GoFormats", "Gossip", "Interfaces", "LayerTransfer", "LLB", "OCI",
+                "Scheduler", "Simulation", "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging,
+                protobuf,
             ], settings: core),
         tool(
             "Fuzz", in: "Tools",
             [
                 "Archive", "ArchiveFixtures", "Authorization", "Bucket", "CacheMap", "CacheMiss", "CacheMounts",
                 "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "ContentStore", "Contexts", "ControlAPI",
-                "Coordinator", "Daemon", "DashboardModel", "DockerfileFrontend", "Execution", "Files", "FileSync",
-                "Gossip", "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageCatalog", "ImageSource",
+                "Coordinator", "Daemon", "DashboardModel", "DNS", "DockerfileFrontend", "Execution", "Files",
+                "FileSync", "Gossip", "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageCatalog", "ImageSource",
                 "Interfaces", "LLB", "OCI", "Protos", "Provenance", "Registry", "RemoteCache", "ReplicatedState",
                 "SavedImages", "Scheduler", "Signatures", "Snapshots", "Sodium", "Solver", "Tasks", "Transfer", "Wire",
                 "Worker", grpcCore, logging, protobuf,
@@ -375,19 +379,19 @@ let package = Package(
         tool("LinkBenchmark", in: "Benchmarks/node", ["ClusterModel", "Sodium", "Wire", logging]),
         tool(
             "TransferBench", in: "Benchmarks/transfer",
-            ["ClusterModel", "OCI", "Snapshots", "Sodium", "Transfer", "Wire", logging]),
+            ["ClusterModel", "LayerTransfer", "OCI", "Snapshots", "Sodium", "Transfer", "Wire", logging]),
 
         // Tests.
         tests("AdmissionTests", ["Admission", "ClusterModel"]),
-        target("ArchiveFixtures", in: "Tests", ["Archive", "CDeflate", "CZstd", "Snapshots", "Transfer"]),
+        target(
+            "ArchiveFixtures", in: "Tests", ["Archive", "CDeflate", "CZstd", "LayerTransfer", "Snapshots", "Transfer"]),
         tests("ArchiveTests", ["Archive", "ArchiveFixtures", "ClusterModel", "OCI", "Transfer"]),
         tests("AuthorizationTests", ["Authorization", "ClusterModel"]),
         tests(
             "BucketTests",
             [
                 "Authorization", "Bucket", "CacheMap", "ClusterCache", "ClusterModel", "ImageCatalog", "Interfaces",
-                "OCI",
-                "Snapshots",
+                "LayerTransfer", "OCI",
             ]),
         tests("BuildSimulationTests", ["BuildSimulation", "SeedFixtures", "Simulation"]),
         tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "SeedFixtures", "Simulation"]),
@@ -506,8 +510,8 @@ let package = Package(
         tests(
             "PeerBuildTests",
             [
-                "Admission", "Authorization", "CacheMounts", "Client", "ClusterModel", "Daemon", "Execution", "Files",
-                "GarbageCollection", "GoFormats", "History", "HTTP", "ImageDiff", "Interfaces", "IPAddresses",
+                "Admission", "Authorization", "CacheMounts", "Client", "ClusterModel", "Daemon", "DNS", "Execution",
+                "Files", "GarbageCollection", "GoFormats", "History", "HTTP", "ImageDiff", "Interfaces", "IPAddresses",
                 "Isolation", "LLB", "OCI", "PeerBuild", "Processes", "Protos", "Provenance", "Registry",
                 "RegistryFixtures", "SourcePolicies", "Tasks", "Worker", argumentParser, protobuf,
             ]),
@@ -519,7 +523,8 @@ let package = Package(
             "RemoteCacheTests",
             [
                 "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
-                "Interfaces", "LLB", "OCI", "Registry", "RegistryFixtures", "RemoteCache", "Solver", logging, protobuf,
+                "Interfaces", "LLB", "OCI", "Registry", "RegistryFixtures", "RemoteCache", "Solver", "Transfer",
+                logging, protobuf,
             ]),
         tests("ReplicatedStateTests", ["ClusterModel", "ReplicatedState", "SeedFixtures", "Simulation"]),
         tests(
@@ -536,17 +541,18 @@ let package = Package(
         tests(
             "SnapshotsTests",
             [
-                "Archive", "ArchiveFixtures", "ClusterModel", "ContentStore", "Files", "OCI", "Snapshots", "Tasks",
-                "Transfer",
+                "Archive", "ArchiveFixtures", "ClusterModel", "ContentStore", "Files", "LayerTransfer", "OCI",
+                "Snapshots", "Tasks", "Transfer",
             ]),
         tests("SodiumTests", ["ClusterKeys", "ClusterModel", "Sodium"]),
-        tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "SeedFixtures", "Solver", protobuf]),
+        tests(
+            "SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "SeedFixtures", "Solver", "Transfer", protobuf]),
         tests("SourcePoliciesTests", ["LLB", "SourcePolicies", protobuf]),
         tests("TasksTests", ["Tasks"]),
         tests("TelemetryTests", ["HTTP", "Telemetry", "TraceExport"]),
         tests("TransferTests", ["ClusterModel", "OCI", "PathPatterns", "Transfer"]),
         tests("UVLoopTests", ["UVLoop"]),
-        tests("WireTests", ["ClusterKeys", "ClusterModel", "Sodium", "UVLoop", "Wire", logging]),
+        tests("WireTests", ["ClusterKeys", "ClusterModel", "DNS", "Sodium", "UVLoop", "Wire", logging]),
         tests(
             "WorkerTests",
             [

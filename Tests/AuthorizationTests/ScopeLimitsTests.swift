@@ -12,7 +12,8 @@ struct ScopeLimitsTests {
         try set("shop/main") { $0.entitlements = [.networkHost, .device] }
         try set("shop/main/own") { $0.entitlements = [.networkHost, .securityInsecure] }
         try set("shop/main/pr-*") {
-            ($0.slots, $0.priorityMax, $0.stepTimeout, $0.constraints) = (2, .low, .seconds(90), ["pool=untrusted"])
+            ($0.slots, $0.priorityMax, $0.stepTimeout) = (2, .low, .seconds(90))
+            $0.constraints = ["pool=untrusted"].compactMap(LabelConstraint.init(flag:))
         }
         return ScopeLimits(of: try #require(CacheScope(path)), in: policies)
     }
@@ -90,7 +91,7 @@ struct ScopeLimitsTests {
 
     @Test func `narrowing a scope escapes none of its limits`() throws {
         let limits = try Self.limits("shop/main/pr-7/deeper")
-        #expect(limits.constraints == ["pool=untrusted"])
+        #expect(limits.constraints.map(\.flag) == ["pool=untrusted"])
         #expect(
             limits.slots.sorted { $0.key < $1.key }.map { "\($0.key) \($0.value)" } == ["shop 8", "shop/main/pr-7 2"])
         var build = BuildIdentity(id: "b")

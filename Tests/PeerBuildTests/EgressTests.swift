@@ -1,5 +1,6 @@
 internal import Admission
 internal import ClusterModel
+internal import DNS
 internal import Files
 internal import Foundation
 internal import Glibc

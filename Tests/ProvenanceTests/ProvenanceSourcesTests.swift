@@ -1,3 +1,4 @@
+internal import GoFormats
 import LLB
 import OCI
 import SwiftProtobuf
@@ -92,9 +93,9 @@ import Testing
                     uri: "https://xxxxx:xxxxx@host/x.git#main", digest: ["sha1": String(repeating: "a", count: 40)]),
                 Material(uri: "https://xxxxx@host/file", digest: ["sha256": digest.hex]),
             ])
-        #expect(Redaction.address("docker-image://host/x@sha256:1") == "docker-image://host/x@sha256:1")
+        #expect(URLCredentials.masked(url: "docker-image://host/x@sha256:1") == "docker-image://host/x@sha256:1")
         let pinned = "docker-image://alpine:3.20@sha256:1"
-        #expect(Redaction.address(pinned) == pinned)
-        #expect(Redaction.address("input:base") == "input:base")
+        #expect(URLCredentials.masked(url: pinned) == pinned)
+        #expect(URLCredentials.masked(url: "input:base") == "input:base")
     }
 }

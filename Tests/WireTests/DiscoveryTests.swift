@@ -1,4 +1,5 @@
 import ClusterModel
+internal import DNS
 import Testing
 
 @testable import Wire

@@ -202,7 +202,7 @@ import Testing
         #expect(admit(1, 1, 99) == .staleBoot)
     }
 
-    @Test func `the rate-limited log tracks 256 causes, and one more resets all`() {
+    @Test func `the rate-limited log tracks 256 causes, and one more evicts the oldest`() {
         var log = RateLimitedLog<Int>()
         let start = ContinuousClock.now
         for cause in 0..<256 { _ = log.due(cause, at: start) }
@@ -213,8 +213,8 @@ import Testing
         let kept = log.due(255, at: start + .seconds(59))
         #expect(kept == nil, "one that is due again is no further cause")
         let more = log.due(256, at: start + .seconds(60))
-        let forgotten = log.due(255, at: start + .seconds(59))
-        #expect(more == 0 && forgotten == 0)
+        let others = [log.due(255, at: start + .seconds(59)), log.due(1, at: start + .seconds(59))]
+        #expect(more == 0 && others == [nil, 0])
     }
 }
 

@@ -1,6 +1,7 @@
 internal import Authorization
 internal import CacheMap
 internal import ClusterModel
+internal import DNS
 internal import Gossip
 internal import HTTP
 internal import HTTPServing

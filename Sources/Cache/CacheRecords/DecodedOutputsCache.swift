@@ -9,12 +9,12 @@ internal import Synchronization
 /// A record lists all layers below its own, and decoding them takes ten times as long as finding the row. An entry is
 /// only used for the exact text that it was decoded from, so writes to the store need not invalidate it.
 final class DecodedOutputsCache: Sendable {
-    /// The maximum total size of the cached texts; the cache is cleared beyond it.
+    /// The maximum total size of the cached texts.
     ///
     /// Decoded values take about twice as much.
     static let bytesMax = 256 << 10
 
-    private let state = Mutex<(entries: [CacheKey: (text: String, outputs: [LayerChain?])], bytes: Int)>(([:], 0))
+    private let entries = Mutex(BoundedCache<CacheKey, (text: String, outputs: [LayerChain?])>(capacity: bytesMax))
 
     /// A space and 16 hex digits.
     private static let checksumBytes = 17
@@ -31,17 +31,12 @@ final class DecodedOutputsCache: Sendable {
 
     /// - Throws: an error if `text` is corrupt or is not the stored form of outputs.
     func outputs(of key: CacheKey, from text: String) throws -> [LayerChain?] {
-        if let known = state.withLock({ $0.entries[key] }), known.text == text { return known.outputs }
+        if let known = entries.withLock({ $0[key] }), known.text == text { return known.outputs }
         let json = Data(Data(text.utf8).dropLast(Self.checksumBytes))
         guard Self.text(ofJSON: json) == text else { throw ChecksumMismatch() }
         let outputs = try JSONDecoder().decode([LayerChain?].self, from: json)
         let bytes = text.utf8.count
-        guard bytes <= Self.bytesMax else { return outputs }
-        state.withLock { state in
-            if state.bytes + bytes > Self.bytesMax { state = ([:], 0) }
-            state.entries[key] = (text, outputs)
-            state.bytes += bytes
-        }
+        if bytes <= Self.bytesMax { entries.withLock { $0.insert((text, outputs), for: key, cost: bytes) } }
         return outputs
     }
 }

@@ -43,7 +43,7 @@ package struct SavedImageEntry: Hashable, Sendable {
         let text: String =
             "\(Key(image).digest) \(stamp) \(writer) \(isRemoved) \(image.expires) \(generation) "
             + "\(image.holders.map(\.rawValue))"
-        versionHash = Digest.of(text.utf8).bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) }
+        versionHash = Digest.of(text.utf8).firstWord
     }
 
     package var key: Key { Key(image) }

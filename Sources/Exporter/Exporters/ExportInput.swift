@@ -16,6 +16,7 @@ package struct ExportInput: Sendable {
     /// Its image then has an index.
     package var isMultiPlatform: Bool
     package var saving = Saving()
+    package var delta: DeltaLimits = DeltaLimits()
 
     /// The result for one platform.
     package struct Item: Sendable {

@@ -18,14 +18,16 @@ enum OperationJSON {
         operation.inputs = []
         if case .source(var source)? = operation.op {
             source.attrs = source.attrs.filter { !sessionAttributes.contains($0.key) }
-            source.identifier = Redaction.address(source.identifier)
-            if let address = source.attrs["git.fullurl"] { source.attrs["git.fullurl"] = Redaction.address(address) }
+            source.identifier = URLCredentials.masked(url: source.identifier)
+            if let address = source.attrs["git.fullurl"] {
+                source.attrs["git.fullurl"] = URLCredentials.masked(url: address)
+            }
             operation.op = .source(source)
         } else if case .exec(var exec)? = operation.op, exec.meta.hasProxyEnv {
-            exec.meta.proxyEnv.httpProxy = Redaction.proxy(exec.meta.proxyEnv.httpProxy)
-            exec.meta.proxyEnv.httpsProxy = Redaction.proxy(exec.meta.proxyEnv.httpsProxy)
-            exec.meta.proxyEnv.ftpProxy = Redaction.proxy(exec.meta.proxyEnv.ftpProxy)
-            exec.meta.proxyEnv.allProxy = Redaction.proxy(exec.meta.proxyEnv.allProxy)
+            exec.meta.proxyEnv.httpProxy = URLCredentials.masked(url: exec.meta.proxyEnv.httpProxy, isProxy: true)
+            exec.meta.proxyEnv.httpsProxy = URLCredentials.masked(url: exec.meta.proxyEnv.httpsProxy, isProxy: true)
+            exec.meta.proxyEnv.ftpProxy = URLCredentials.masked(url: exec.meta.proxyEnv.ftpProxy, isProxy: true)
+            exec.meta.proxyEnv.allProxy = URLCredentials.masked(url: exec.meta.proxyEnv.allProxy, isProxy: true)
             operation.op = .exec(exec)
         }
         return try node(of: operation).moving(operations, into: "Op").mappingMembers { name, value in

@@ -73,7 +73,9 @@ package struct ProvenanceCapture: Sendable {
         let revision = fragment?.cut(at: ":").before ?? ""
         let location = address + (revision.isEmpty ? "" : "#" + revision)
         sources.addRepository(location, commit: commit)
-        if let text = source.attrs["git.bundle"], !text.isEmpty { addBundle(text, of: Redaction.address(location)) }
+        if let text = source.attrs["git.bundle"], !text.isEmpty {
+            addBundle(text, of: URLCredentials.masked(url: location))
+        }
         for (key, standard) in [("git.authtokensecret", "GIT_AUTH_TOKEN"), ("git.authheadersecret", "GIT_AUTH_HEADER")]
         {
             if let id = source.attrs[key] { Self.record(id.isEmpty ? standard : id, isOptional: true, in: &secrets) }

@@ -1,3 +1,4 @@
+internal import GoFormats
 package import OCI
 
 /// The distinct sources of a build, with their digests.
@@ -51,12 +52,14 @@ package struct ProvenanceSources: Sendable, Hashable {
     }
 
     package mutating func addRepository(_ address: String, commit: String) {
-        repositories[Redaction.address(address)] = commit
+        repositories[URLCredentials.masked(url: address)] = commit
     }
 
     mutating func add(_ bundle: Bundle) { bundles.insert(bundle) }
 
-    package mutating func addFile(_ address: String, digest: Digest) { files[Redaction.address(address)] = digest }
+    package mutating func addFile(_ address: String, digest: Digest) {
+        files[URLCredentials.masked(url: address)] = digest
+    }
 
     package mutating func addDirectory(_ name: String) { directories.insert(name) }
 

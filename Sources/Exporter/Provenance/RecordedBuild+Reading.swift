@@ -78,7 +78,7 @@ extension RecordedBuild {
         for (key, value) in options where key.hasPrefix("context:") { options[key] = SourcePin.withoutMask(value) }
         let address = request.configSource.uri ?? options["context"] ?? ""
         // Its password is masked.
-        for (key, value) in options where Redaction.isProxy(key) && value.contains("@") { options[key] = nil }
+        for (key, value) in options where RequestDescription.isProxy(key) && value.contains("@") { options[key] = nil }
         options["context"] = nil
         context = address.isEmpty || address.hasPrefix(Self.upload) ? nil : SourcePin.withoutMask(address)
         filename = request.configSource.path ?? options["filename"] ?? "Dockerfile"

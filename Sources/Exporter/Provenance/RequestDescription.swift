@@ -65,8 +65,8 @@ package struct RequestDescription: Sendable, Hashable, Codable {
         var options: [String: String] = [:]
         for (key, value) in attributes where !Self.omits(key) {
             let isAddress = key == contextKey || key.hasPrefix("context:") || key == "vcs:source"
-            options[key] = isAddress ? Redaction.address(value) : value
-            if Redaction.isProxy(key) { options[key] = Redaction.proxy(value) }
+            options[key] = isAddress ? URLCredentials.masked(url: value) : value
+            if Self.isProxy(key) { options[key] = URLCredentials.masked(url: value, isProxy: true) }
         }
         if let context = options.removeValue(forKey: contextKey), !context.isEmpty {
             configSource = Self.source(context, in: sources)
@@ -134,6 +134,11 @@ package struct RequestDescription: Sendable, Hashable, Codable {
         }
         if request.args?.isEmpty == true { request.args = nil }
         return labels
+    }
+
+    /// Whether an option of a frontend is the address of a proxy.
+    static func isProxy(_ option: String) -> Bool {
+        option.hasPrefix("build-arg:") && option.lowercased().hasSuffix("_proxy")
     }
 }
 

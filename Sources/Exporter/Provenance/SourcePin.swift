@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import LLB
 internal import OCI
 package import SourcePolicies
@@ -34,16 +35,7 @@ package enum SourcePin {
     /// Returns one rule for the whole repository and one for its subdirectories.
     private static func pins(repository address: String, commit: String) -> [SourcePolicy.Rule] {
         let parts = address.split(separator: "#", maxSplits: 1, omittingEmptySubsequences: false)
-        var location = parts[0]
-        if let scheme = location.firstRange(of: "://") {
-            location = location[scheme.upperBound...]
-        } else if let colon = location.firstIndex(of: ":") {
-            location = location[..<colon] + "/" + location[location.index(after: colon)...]
-        }
-        if let slash = location.firstIndex(of: "/"), let at = location[..<slash].lastIndex(of: "@") {
-            location = location[location.index(after: at)...]
-        }
-        let (name, ref) = ("git://" + location, parts.count > 1 ? String(parts[1]) : "")
+        let (name, ref) = (URLParts.gitIdentifier(of: String(parts[0])), parts.count > 1 ? String(parts[1]) : "")
         let pinned = name + "#" + commit
         let identifier = ref.isEmpty ? name : name + "#" + ref
         let whole = SourcePolicy.Rule(.convert, identifier, match: .exact, replacement: pinned)
@@ -56,13 +48,11 @@ package enum SourcePin {
     ///
     /// SSH needs a user name, so the conventional `git` is used.
     static func withoutMask(_ address: String) -> String {
-        let mask = "xxxxx"
-        guard let scheme = address.firstRange(of: "://") else { return address }
-        let rest = address[scheme.upperBound...]
-        let authority = rest.prefix { !"/?#".contains($0) }
-        guard authority.hasPrefix(mask), let at = authority.lastIndex(of: "@") else { return address }
-        let user = address.hasPrefix("ssh://") ? "git@" : ""
-        return "\(address[..<scheme.upperBound])\(user)\(rest[rest.index(after: at)...])"
+        let url: URLParts = URLParts(address)
+        guard url.scheme != nil, let userInfo = url.userInfo, userInfo.hasPrefix(URLCredentials.mask) else {
+            return address
+        }
+        return url.text(withUserInfo: url.scheme == "ssh" ? "git" : nil)
     }
 
     /// Returns the digests of the sources that `steps` read, by a name that pinning does not change.

@@ -13,10 +13,10 @@ package struct ScopeLimits: Sendable, Hashable {
     package private(set) var buildTimeout: Duration?
     /// Whether the node connects to its own loopback addresses for its builds.
     package private(set) var allowsLoopback = true
-    /// Conditions on the labels of the nodes that run its programs, each `KEY=VALUE` or `KEY!=VALUE`.
-    package private(set) var constraints: [String] = []
+    /// Conditions on the labels of the nodes that run its programs.
+    package private(set) var constraints: [LabelConstraint] = []
     /// Those of `constraints` that hold for all work of its builds, because sources need the client's credentials.
-    package private(set) var sourceConstraints: [String] = []
+    package private(set) var sourceConstraints: [LabelConstraint] = []
     /// The slot limits of the scope and its ancestors.
     package private(set) var slots: [CacheScope: Int] = [:]
     /// The parts of its trusted ancestors' `slots` that all untrusted scopes together may hold; empty if it is trusted.
@@ -34,10 +34,9 @@ package struct ScopeLimits: Sendable, Hashable {
         let hasGrant = policies.granting(to: scope).contains { $0.entitlements != nil }
         entitlements = scope.isRoot || hasGrant ? nil : []
         if let label = policies.untrustedNodes {
-            if !policies.isUntrusted(scope) {
-                sourceConstraints = [label.replacing("=", with: "!=", maxReplacements: 1)]
-            }
-            constraints = sourceConstraints.isEmpty ? [label] : sourceConstraints
+            let isUntrusted: Bool = policies.isUntrusted(scope)
+            constraints = [isUntrusted ? label : label.negated]
+            if !isUntrusted { sourceConstraints = constraints }
         }
         for (limited, policy) in tables {
             if let listed = policy.entitlements { entitlements = entitlements?.intersection(listed) ?? listed }

@@ -13,8 +13,8 @@ package struct ScopePolicy: Sendable, Hashable {
     package var egress = EgressRules()
     /// Whether the scope's builds may use the node's AWS credentials and registry client certificates.
     package var usesNodeCredentials = false
-    /// Conditions on the labels of the nodes that run its programs, each `KEY=VALUE` or `KEY!=VALUE`.
-    package var constraints: [String] = []
+    /// Conditions on the labels of the nodes that run its programs.
+    package var constraints: [LabelConstraint] = []
     /// The entitlements that its builds may ask for; nil leaves that to other tables.
     package var entitlements: Set<Entitlement>?
     package var priorityMax: BuildPriority?
@@ -80,7 +80,7 @@ package struct ScopePolicies: Sendable, Hashable {
     /// The default `slots` of an untrusted scope; a node raises it to its own number of slots.
     package var untrustedSlots = 4
     /// The label, as `KEY=VALUE`, of the nodes that run the programs of untrusted scopes and of no others.
-    package var untrustedNodes: String?
+    package var untrustedNodes: LabelConstraint?
 
     package init() {}
 

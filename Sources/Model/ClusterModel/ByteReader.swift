@@ -1,3 +1,5 @@
+internal import Varints
+
 /// A failure to decode a peer message.
 package enum CodecError: Error, Hashable, Sendable {
     /// The message ends inside a field.
@@ -78,20 +80,13 @@ package struct ByteReader: Sendable {
 
     /// Reads a LEB128 number of at most `limit`, which must be in its shortest form.
     package mutating func readVarint(_ field: String, limit: Int) throws(CodecError) -> Int {
-        var value = 0
-        var shift = 0
-        while true {
-            let byte: UInt8 = try read()
-            guard shift <= 28 else { throw .outOfRange(field: field) }
-            value |= Int(byte & 0x7F) << shift
-            guard byte & 0x80 != 0 else {
-                guard byte != 0 || shift == 0 else { throw .invalid(field: field) }
-                break
-            }
-            shift += 7
+        let value: UInt64
+        do { value = try bytes.varint(at: &position, before: end) } catch {
+            throw error == .truncated
+                ? .truncated : error == .tooLarge ? .outOfRange(field: field) : .invalid(field: field)
         }
         guard value <= limit else { throw .outOfRange(field: field) }
-        return value
+        return Int(value)
     }
 
     /// Reads a length-prefixed block of at most `limit` bytes.

@@ -1,3 +1,5 @@
+internal import Varints
+
 /// Encodes a peer message with big-endian integers and varint lengths.
 package struct ByteWriter: Sendable {
     package private(set) var bytes: [UInt8] = []
@@ -28,15 +30,7 @@ package struct ByteWriter: Sendable {
     /// Appends any sequence of bytes without a length prefix.
     package mutating func append(contentsOf more: some Sequence<UInt8>) { bytes.append(contentsOf: more) }
 
-    /// Appends a LEB128 number: seven bits per byte, least significant first.
-    package mutating func appendVarint(_ value: Int) {
-        var rest = UInt64(max(0, value))
-        while rest >= 0x80 {
-            bytes.append(UInt8(truncatingIfNeeded: rest) | 0x80)
-            rest >>= 7
-        }
-        bytes.append(UInt8(rest))
-    }
+    package mutating func appendVarint(_ value: Int) { bytes.append(varint: UInt64(max(0, value))) }
 
     /// Appends bytes with a varint length prefix.
     package mutating func appendBlock(_ block: [UInt8]) {

@@ -8,9 +8,7 @@ package enum RendezvousHash {
     ///
     /// The peer with the largest weight owns `key`.
     package static func weight(of peer: PeerID, for key: Digest) -> UInt64 {
-        var folded: UInt64 = 0
-        for byte in key.bytes.prefix(8) { folded = folded << 8 | UInt64(byte) }
-        return SplitMix64.mix(folded ^ SplitMix64.mix(peer.rawValue))
+        SplitMix64.mix(key.firstWord ^ SplitMix64.mix(peer.rawValue))
     }
 
     /// Returns the members by descending weight for `key`, the owner first.

@@ -19,6 +19,9 @@ package struct Digest: Hashable, Sendable, Comparable {
         }
     }
 
+    /// The first eight bytes as a big-endian number, for keys in which a collision does no harm.
+    package var firstWord: UInt64 { words.0.bigEndian }
+
     /// Wraps raw hash bytes; nil unless there are exactly `byteCount`.
     package init?(bytes: some Sequence<UInt8>) {
         let copy = [UInt8](bytes)

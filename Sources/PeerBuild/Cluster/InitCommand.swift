@@ -21,7 +21,7 @@ struct InitCommand: AsyncParsableCommand {
 
     func run() async throws {
         var seen: Set<String> = []
-        let seeds = CertCommand.addressable(hosts).filter { seen.insert($0).inserted }
+        let seeds = CertificateFiles.addressable(hosts).filter { seen.insert($0).inserted }
         guard let first = seeds.first else {
             throw CommandError(usage: "all hosts are wildcards; name at least one machine, which the others join")
         }
@@ -30,23 +30,23 @@ struct InitCommand: AsyncParsableCommand {
         }
         let issuer = try CertificateAuthority()
         let authority = try issuer.export()
-        let node = try issuer.issueServer(hosts: hosts, seconds: CertCommand.seconds(CertCommand.nodeTTL))
+        let node = try issuer.issueServer(hosts: hosts, seconds: CertificateFiles.seconds(CertificateFiles.nodeTTL))
         let client = try issuer.issueClient(
-            name: "admin", role: .admin, scope: .root, seconds: CertCommand.seconds(CertCommand.clientTTL))
+            name: "admin", role: .admin, scope: .root, seconds: CertificateFiles.seconds(CertificateFiles.clientTTL))
 
-        try CertCommand.write([("ca-key.pem", authority.key), ("ca.pem", authority.certificate)], to: out)
-        try CertCommand.write(
+        try CertificateFiles.write([("ca-key.pem", authority.key), ("ca.pem", authority.certificate)], to: out)
+        try CertificateFiles.write(
             [("key", KeygenCommand.newKey() + "\n"), ("peerbuild.toml", Self.settings(seeds: seeds))], to: out + "/node"
         )
-        try CertCommand.write(node, signedBy: authority.certificate, to: out + "/node/tls")
-        try CertCommand.write(client, signedBy: authority.certificate, to: out + "/client")
+        try CertificateFiles.write(node, signedBy: authority.certificate, to: out + "/node/tls")
+        try CertificateFiles.write(client, signedBy: authority.certificate, to: out + "/client")
         await ContextStore().saveOrWarn(
             ClientContext(host: first, addresses: seeds.map { "tcp://\($0):1234" }),
             files: [("ca.pem", authority.certificate), ("key.pem", client.key), ("cert.pem", client.certificate)])
         Terminal.printError(
             "Created \(out). Keep it secret. Copy the files of \(out)/node to /etc/peerbuild on each machine, "
                 + "restart the nodes, and connect buildx with `peerbuild connect`, or without failover with:")
-        Terminal.printResult(CertCommand.buildxCommand(directory: out + "/client", address: "tcp://\(first):1234"))
+        Terminal.printResult(CertificateFiles.buildxCommand(directory: out + "/client", address: "tcp://\(first):1234"))
     }
 
     /// The hosts need no escaping, because the certificate has accepted them.

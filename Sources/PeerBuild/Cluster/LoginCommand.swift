@@ -85,7 +85,7 @@ struct LoginCommand: AsyncParsableCommand {
         let files = [("ca.pem", bundle), ("key.pem", key.privateKey), ("cert.pem", certificate)]
         if let out {
             for (name, _) in files { unlink("\(out)/\(name)") }
-            try CertCommand.write(files, to: out)
+            try CertificateFiles.write(files, to: out)
             context.useFiles(in: out)
             await store.saveOrWarn(context)
         } else {
@@ -97,7 +97,7 @@ struct LoginCommand: AsyncParsableCommand {
                 "For buildx, run `peerbuild connect`, which renews the certificate, or without renewal:")
         }
         let directory = URL(filePath: context.certificate ?? "").deletingLastPathComponent().path
-        Terminal.printResult(CertCommand.buildxCommand(directory: directory, address: addresses[0]))
+        Terminal.printResult(CertificateFiles.buildxCommand(directory: directory, address: addresses[0]))
     }
 
     /// Returns the HTTP port to log in at, with the CA that is given now or was given before.

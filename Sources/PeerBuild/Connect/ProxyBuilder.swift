@@ -120,7 +120,7 @@ struct ProxyBuilder: Sendable {
     /// Prints the variables that select the proxy, and passes them to the later steps of a job on GitHub Actions.
     func export(isSelected: Bool) throws {
         let variables = [("BUILDKIT_HOST", address)] + (isSelected ? [("BUILDX_BUILDER", name)] : [])
-        for (name, value) in variables { Terminal.printResult("export \(name)=\(CertCommand.quoted(value))") }
+        for (name, value) in variables { Terminal.printResult("export \(name)=\(value.shellQuoted)") }
         if let file = ProcessInfo.processInfo.environment["GITHUB_ENV"].flatMap(FileHandle.init(forWritingAtPath:)) {
             try file.seekToEnd()
             try file.write(contentsOf: Data(variables.map { "\($0)=\($1)\n" }.joined().utf8))

@@ -46,7 +46,7 @@ struct ProxyCredentials: Sendable {
             self.login = nil
         }
         try flags.validate()
-        if !files.isEmpty { try CertCommand.write(files, to: directory) }
+        if !files.isEmpty { try CertificateFiles.write(files, to: directory) }
         self.directory = directory
         tls = flags.tls
     }

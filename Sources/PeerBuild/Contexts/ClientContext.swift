@@ -133,7 +133,7 @@ struct ContextStore: Sendable {
         let directory = try ownDirectory() + "/" + context.name
         var context = context
         if !files.isEmpty { context.useFiles(in: directory) }
-        try CertCommand.write([], to: directory)
+        try CertificateFiles.write([], to: directory)
         try await Self.withLock(of: directory) {
             for file in files { try Self.replace(directory + "/" + file.name, with: file.text) }
             try Self.write(context, to: directory)
@@ -187,7 +187,7 @@ struct ContextStore: Sendable {
             let changed = (try? files.attributesOfItem(atPath: job))?[.modificationDate] as? Date ?? .now
             if changed < .now - Self.jobSeconds { try? files.removeItem(atPath: job) }
         }
-        try CertCommand.write([], to: directory)
+        try CertificateFiles.write([], to: directory)
         return directory
     }
 
@@ -205,7 +205,7 @@ struct ContextStore: Sendable {
     static func replace(_ path: String, with text: String) throws {
         let name = ".\(ClientBuild.randomID())-key.pem"
         let directory = URL(filePath: path).deletingLastPathComponent().path
-        try CertCommand.write([(name, text)], to: directory)
+        try CertificateFiles.write([(name, text)], to: directory)
         guard rename(directory + "/" + name, path) != 0 else { return }
         defer { unlink(directory + "/" + name) }
         throw CommandError("cannot replace \(path): \(String(cString: strerror(errno))); check its permissions")

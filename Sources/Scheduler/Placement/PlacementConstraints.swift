@@ -173,7 +173,7 @@ package struct PlacementConstraints: Hashable, Sendable {
         for name in entitlements where !node.capabilities.entitlements.contains(name) {
             unmet.append(.entitlement(name))
         }
-        for label in labels where !label.isSatisfied(by: node) { unmet.append(.label(label)) }
+        for label in labels where !label.isSatisfied(by: node.peer, labels: node.label) { unmet.append(.label(label)) }
         if let device = devices.first, !node.capabilities.contains(.devices) { unmet.append(.device(device)) }
         if let platform, !node.runsNatively(platform), !(allowsEmulation && node.emulates(platform)) {
             unmet.append(.platform(platform))
@@ -216,7 +216,7 @@ private enum Requirement: Hashable {
         switch self {
         case .coordinator: "may not use the client's secrets, because the cluster has no key"
         case .entitlement(let name): "does not allow \(name)"
-        case .label(let label): label.mismatch(at: node)
+        case .label(let label): label.mismatch(at: node.peer, labels: node.label)
         // BuildKit's message.
         case .device(let name): "required device \"\(name)\" is not registered"
         case .platform(let platform) where platform.architecture == node.platforms?.first?.architecture:

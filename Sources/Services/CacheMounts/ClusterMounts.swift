@@ -73,21 +73,23 @@ package final class ClusterMounts: Sendable {
     @discardableResult
     func change<Value: Sendable>(isQuiet: Bool = false, _ body: (inout State) -> Value) -> Value {
         let isShared = storage.bucket != nil || !dialer.livePeerIDs.isEmpty
-        let (value, changed, cancelled) = state.withLock { state in
+        let (value, changed, effects) = state.withLock { state in
             state.table.isShared = isShared
             let value = body(&state)
             let effects = exchange(&state.table.effects, with: [])
             // Under the lock, so that state files are written in order.
-            let cancelled = effects.compactMap(perform)
-            return (value, isQuiet ? nil : exchange(&state.changed, with: Promise()), cancelled)
+            for effect in effects { perform(effect) }
+            return (value, isQuiet ? nil : exchange(&state.changed, with: Promise()), effects)
         }
-        for job in cancelled { jobs.cancel(job) }
+        // Without the lock, because a cancellation runs its handlers at once.
+        for case .cancelSnapshot(let id) in effects { jobs.cancel(Self.snapshotJob(of: id)) }
         changed?.fulfil(())
         return value
     }
 
-    /// Returns the name of a job to cancel, which must happen without the lock.
-    private func perform(_ effect: BranchTable.Effect) -> String? {
+    private static func snapshotJob(of id: BranchID) -> String { "snapshot of \(id)" }
+
+    private func perform(_ effect: BranchTable.Effect) {
         switch effect {
         case .persist(let id, let record, let isChanging):
             storage.write(record, of: id, keepsDirectory: record.hasDirectory || isChanging)
@@ -95,15 +97,14 @@ package final class ClusterMounts: Sendable {
         case .remove(let id):
             storage.remove(id)
             jobs.start { [storage] in await storage.cleanUp() }
-        case .takeSnapshot(let id): jobs.start("snapshot of \(id)") { await self.takeSnapshot(of: id) }
-        case .cancelSnapshot(let id): return "snapshot of \(id)"
+        case .takeSnapshot(let id): jobs.start(Self.snapshotJob(of: id)) { await self.takeSnapshot(of: id) }
+        case .cancelSnapshot: break
         case .sync(let id, let head):
             jobs.start { [self] in if await storage.sync() { handle(.synced(id, head: head)) } }
         case .offerReplica(let id): jobs.start { _ = try? await self.replicate(id, isUrgent: false) }
         case .wake(let id, let timer, let delay):
             jobs.start { [self] in if (try? await clock.sleep(for: delay)) != nil { handle(.timer(id, timer)) } }
         }
-        return nil
     }
 
     private func takeSnapshot(of id: BranchID) async {

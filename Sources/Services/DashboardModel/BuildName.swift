@@ -1,3 +1,4 @@
+internal import GoFormats
 package import Interfaces
 internal import LLB
 

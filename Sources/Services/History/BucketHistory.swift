@@ -23,7 +23,8 @@ package final class BucketHistory: BucketSource {
     private let bucket: any CacheBucket
     private let store: HistoryStore
     /// Only blobs that an entry names are read, because the bucket has those of saved images too.
-    private let blobs = Mutex<(sizes: [Digest: Int64], last: (digest: Digest, bytes: [UInt8])?)>(([:], nil))
+    private let blobs = Mutex<(sizes: BoundedCache<Digest, Int64>, last: (digest: Digest, bytes: [UInt8])?)>(
+        (BoundedCache(capacity: knownBlobsMax), nil))
 
     init(_ bucket: any CacheBucket, store: HistoryStore) {
         self.bucket = bucket
@@ -78,7 +79,6 @@ package final class BucketHistory: BucketSource {
     func entries(of references: [String]) async -> [HistoryEntry] {
         let found = HistoryMerge.merged([await entries(references.map(Self.key(of:)))])
         blobs.withLock { blobs in
-            if blobs.sizes.count > Self.knownBlobsMax { blobs.sizes = [:] }
             for blob in found.flatMap(\.blobs) where blob.size <= Self.blobBytesMax {
                 blobs.sizes[blob.digest] = blob.size
             }

@@ -44,7 +44,7 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
     private let readDocument: DocumentReader
     private let jobs: TaskRegistry
     private let logger: Logger
-    private let holders = Mutex<[Digest: (size: Int64, holder: PeerID)]>([:])
+    private let holders = Mutex(BoundedCache<Digest, (size: Int64, holder: PeerID)>(capacity: holdersMax))
 
     /// `readDocument` reads the manifests of exported images from whichever node built them.
     package init(
@@ -292,10 +292,7 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
         if try await store.blobs.hasIntact(blob) { return try store.blobs.size(of: blob) }
         if let bytes = await archive?.contents(of: blob) { return Int64(bytes.count) }
         guard let found = await peers.find(blob) else { return nil }
-        holders.withLock { holders in
-            if holders.count >= Self.holdersMax { holders.removeAll() }
-            holders[blob] = found
-        }
+        holders.withLock { $0[blob] = found }
         return found.size
     }
 

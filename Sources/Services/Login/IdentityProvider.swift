@@ -4,6 +4,7 @@ internal import GoFormats
 internal import HTTP
 internal import OCI
 internal import Signatures
+internal import Sodium
 internal import Synchronization
 internal import Tasks
 
@@ -207,12 +208,5 @@ final class IdentityProvider: Sendable {
 
     private static func form(_ fields: [String: String]) -> String {
         fields.map { "\($0)=\(PercentEncoding.encode($1))" }.sorted().joined(separator: "&")
-    }
-}
-
-extension [UInt8] {
-    /// RFC 4648 §5, without padding.
-    var base64URL: String {
-        Data(self).base64EncodedString().replacing("+", with: "-").replacing("/", with: "_").replacing("=", with: "")
     }
 }

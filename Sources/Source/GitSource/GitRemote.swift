@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 
 /// A validated repository URL.
 ///
@@ -26,32 +27,35 @@ package struct GitRemote: Sendable, Hashable {
         guard isPlain, text.utf8.count <= 4096 else {
             throw .address(String(text.prefix(80)), "it contains spaces or control characters, or is too long")
         }
-        let mark = text.utf8.firstRange(of: "://".utf8)
-        if mark == nil, let (user, host, path) = Self.shortForm(text) {
-            guard ![user, host, path].contains(where: Self.isOption) else {
+        if let short = URLParts(scpLike: text), let user = short.userInfo {
+            guard ![user, short.host, short.path].contains(where: Self.isOption) else {
                 throw .address(text, "no part of it may begin with -")
             }
             // With a colon or brackets, git would find another transport or host.
-            guard (user + host).allSatisfy({ $0.isASCII && ($0.isLetter || $0.isNumber || "-_.".contains($0)) }) else {
-                throw .address(Self.shown(text), "use user@host:path, or a URL with a scheme")
+            guard (user + short.host).allSatisfy({ $0.isASCII && ($0.isLetter || $0.isNumber || "-_.".contains($0)) })
+            else {
+                throw .address(URLCredentials.removed(from: text), "use user@host:path, or a URL with a scheme")
             }
             url = text
             scheme = "ssh"
-            self.host = host
+            host = short.host
             shownURL = text
             return
         }
-        let scheme = mark.map { String(text.unicodeScalars[..<$0.lowerBound]).lowercased() } ?? "https"
-        guard Self.schemes.contains(scheme) else { throw .address(Self.shown(text), "use http, https, ssh or git") }
-        let (userInfo, host, path) = Self.split(text)
+        let parts: URLParts = URLParts(text)
+        let scheme = parts.scheme?.lowercased() ?? "https"
+        guard Self.schemes.contains(scheme) else {
+            throw .address(URLCredentials.removed(from: text), "use http, https, ssh or git")
+        }
+        let (userInfo, host, path) = (parts.userInfo, parts.host, parts.path)
         guard !host.isEmpty, !Self.isOption(host), !Self.isOption(userInfo ?? "") else {
-            throw .address(Self.shown(text), "it has no valid host")
+            throw .address(URLCredentials.removed(from: text), "it has no valid host")
         }
         // An HTTP user is a credential or token; an SSH user is part of the location.
         let user = scheme == "ssh" ? userInfo.map { String($0.unicodeScalars.prefix { $0 != ":" }) } : nil
         // Git decodes such a URL before it looks for the host.
         guard user.map({ ($0.removingPercentEncoding ?? "/").utf8.contains(where: "/[]".utf8.contains) }) != true else {
-            throw .address(Self.shown(text), "its user name must not contain / or brackets")
+            throw .address(URLCredentials.removed(from: text), "its user name must not contain / or brackets")
         }
         self.scheme = scheme
         self.host = host
@@ -65,26 +69,6 @@ package struct GitRemote: Sendable, Hashable {
     /// Whether a program could take the text for an option.
     static func isOption(_ text: String) -> Bool { text.unicodeScalars.first == "-" }
 
-    /// Splits a URL after its scheme, if it has one, at the same places as git and libcurl.
-    ///
-    /// As a `Character`, a delimiter would merge with a combining mark beside it.
-    static func split(_ url: String) -> (userInfo: String?, host: String, path: String) {
-        let scalars = url.unicodeScalars[(url.utf8.firstRange(of: "://".utf8)?.upperBound ?? url.startIndex)...]
-        let authority = scalars.prefix { $0 != "/" && $0 != "?" && $0 != "#" }
-        let path = String(scalars[authority.endIndex...])
-        guard let at = authority.lastIndex(of: "@") else { return (nil, String(authority), path) }
-        return (String(authority[..<at]), String(authority[authority.index(after: at)...]), path)
-    }
-
-    /// Parses the scp-like form `user@host:path`.
-    private static func shortForm(_ text: String) -> (user: String, host: String, path: String)? {
-        let scalars = text.unicodeScalars
-        guard let at = scalars.firstIndex(of: "@"), let colon = scalars[at...].firstIndex(of: ":"),
-            !scalars[..<colon].contains("/")
-        else { return nil }
-        return (String(scalars[..<at]), String(scalars[at..<colon].dropFirst()), String(scalars[colon...].dropFirst()))
-    }
-
     /// Removes the URL's credentials from git's output.
     func masked(_ text: String) -> String {
         guard let userInfo else { return text }
@@ -92,13 +76,8 @@ package struct GitRemote: Sendable, Hashable {
         return text.replacingOccurrences(of: userInfo + "@", with: "").replacingOccurrences(of: user + "@", with: "")
     }
 
-    /// Removes the credentials from a URL, for messages.
-    private static func shown(_ text: String) -> String {
-        split(text).userInfo.map { text.replacingOccurrences(of: $0 + "@", with: "") } ?? text
-    }
-
     /// The user and password in an HTTP URL, if any.
-    var userInfo: String? { isHTTP ? Self.split(url).userInfo : nil }
+    var userInfo: String? { isHTTP ? URLParts(url).userInfo : nil }
 
     /// `SCHEME://HOST/`.
     var server: String { scheme + "://" + host + "/" }

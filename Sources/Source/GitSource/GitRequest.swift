@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GoFormats
 
 /// The parsed identifier and attributes of a git source.
 package struct GitRequest: Sendable, Hashable {
@@ -159,11 +160,8 @@ extension GitRemote {
 
     /// The absolute, normalised path on the host.
     fileprivate var path: String {
-        let hasScheme = url.utf8.firstRange(of: "://".utf8) != nil
-        let text =
-            hasScheme
-            ? String(Self.split(url).path.unicodeScalars.prefix { $0 != "?" && $0 != "#" })
-            : String(url.unicodeScalars.drop { $0 != ":" }.dropFirst())
+        let text: String =
+            URLParts(scpLike: url)?.path ?? String(URLParts(url).path.unicodeScalars.prefix { $0 != "?" && $0 != "#" })
         return "/" + GitRequest.cleaned(text.removingPercentEncoding ?? text)
     }
 }

@@ -43,8 +43,7 @@ package final class GitSource: Sendable {
     /// Resolved refs, which stay fixed for the rest of a session.
     private let sessionCache = Mutex(SessionCache<RefQuery, GitRevision>())
     /// Resolved revisions by source cache key.
-    private let revisionsByKey = Mutex<[String: GitRevision]>([:])
-    private static let revisionsByKeyMax = 10_000
+    private let revisionsByKey = Mutex(BoundedCache<String, GitRevision>(capacity: 10_000))
     private let submodules = SubmoduleCache()
     /// The submodule scope of a client that may read all submodules.
     private static let readableSubmodules = "all who may read them"
@@ -68,10 +67,7 @@ package final class GitSource: Sendable {
 
     /// Caches the revision of a source's cache key for the fetch that follows.
     package func cache(_ revision: GitRevision, as key: String) {
-        revisionsByKey.withLock { revisionsByKey in
-            if revisionsByKey.count >= Self.revisionsByKeyMax { revisionsByKey = [:] }
-            revisionsByKey[key] = revision
-        }
+        revisionsByKey.withLock { $0[key] = revision }
     }
 
     /// Returns the revision of a source's cache key; nil if it has been evicted.

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Foundation
 internal import Synchronization
 internal import Tasks
@@ -132,7 +133,7 @@ final class SubmoduleCache: Sendable {
         let scopePath = DiskWrite.account?.scopePath
     }
 
-    private let known = Mutex<[CommitLocation: [CommitLocation]]>([:])
+    private let known = Mutex(BoundedCache<CommitLocation, [CommitLocation]>(capacity: commitsMax))
     private let loads = KeyedLock<Load>()
 
     subscript(place: CommitLocation) -> [CommitLocation]? { known.withLock { $0[place] } }
@@ -146,10 +147,7 @@ final class SubmoduleCache: Sendable {
         try await loads.withLock(Load(place: place)) {
             if let cached = self[place] { return cached }
             let found = try await body()
-            known.withLock { known in
-                if known.count >= Self.commitsMax { known = [:] }
-                known[place] = found
-            }
+            known.withLock { $0[place] = found }
             return found
         }
     }

@@ -1,20 +1,22 @@
+internal import Varints
+
 /// Encodes the few OTLP messages that spans need; generated code would take longer to compile than all of tracing.
 struct ProtobufWriter {
     private(set) var bytes: [UInt8] = []
 
     mutating func add(_ field: UInt64, number: UInt64) {
-        varint(field << 3)
-        varint(number)
+        bytes.append(varint: field << 3)
+        bytes.append(varint: number)
     }
 
     mutating func add(_ field: UInt64, fixed: UInt64) {
-        varint(field << 3 | 1)
+        bytes.append(varint: field << 3 | 1)
         withUnsafeBytes(of: fixed.littleEndian) { bytes += $0 }
     }
 
     mutating func add(_ field: UInt64, _ value: [UInt8]) {
-        varint(field << 3 | 2)
-        varint(UInt64(value.count))
+        bytes.append(varint: field << 3 | 2)
+        bytes.append(varint: UInt64(value.count))
         bytes += value
     }
 
@@ -34,14 +36,5 @@ struct ProtobufWriter {
                 pair.add(2) { $0.add(1, value) }
             }
         }
-    }
-
-    private mutating func varint(_ value: UInt64) {
-        var rest = value
-        while rest >= 0x80 {
-            bytes.append(UInt8(rest & 0x7f) | 0x80)
-            rest >>= 7
-        }
-        bytes.append(UInt8(rest))
     }
 }

@@ -50,7 +50,7 @@ package enum ChunkOutline {
         return lengths(of: chunk).map { length in
             let digest = Digest.of(UnsafeRawBufferPointer(rebasing: chunk[start..<start + length]))
             start += length
-            return Piece(length: length, key: digest.bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) })
+            return Piece(length: length, key: digest.firstWord)
         }
     }
 }

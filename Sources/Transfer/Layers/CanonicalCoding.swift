@@ -1,4 +1,5 @@
 internal import OCI
+internal import Varints
 
 /// Writes numbers and byte strings in the only encoding that `CanonicalReader` accepts.
 struct CanonicalWriter {
@@ -6,16 +7,7 @@ struct CanonicalWriter {
 
     mutating func append(_ byte: UInt8) { bytes.append(byte) }
     mutating func append(_ content: some Collection<UInt8>) { bytes.append(contentsOf: content) }
-
-    /// LEB128, shortest form.
-    mutating func append(number: UInt64) {
-        var rest = number
-        while rest >= 0x80 {
-            bytes.append(UInt8(truncatingIfNeeded: rest) | 0x80)
-            rest >>= 7
-        }
-        bytes.append(UInt8(rest))
-    }
+    mutating func append(number: UInt64) { bytes.append(varint: number) }
 
     /// Zigzag, so that small negative numbers are short.
     mutating func append(signed: Int64) { append(number: UInt64(bitPattern: (signed << 1) ^ (signed >> 63))) }
@@ -49,19 +41,13 @@ struct CanonicalReader {
 
     mutating func number(atMost maximum: UInt64 = .max) throws(ManifestError) -> UInt64 {
         let start = position
-        var result: UInt64 = 0
-        var shift: UInt64 = 0
-        while true {
-            let next = try byte()
-            guard shift < 63 || next <= 1 else { throw .notCanonical("a number has more than 64 bits", atByte: start) }
-            result |= UInt64(next & 0x7F) << shift
-            if next & 0x80 == 0 {
-                guard next != 0 || shift == 0 else {
-                    throw .notCanonical("a number is not in its shortest form", atByte: start)
-                }
-                break
+        let result: UInt64
+        do { result = try bytes.varint(at: &position, before: bytes.count) } catch {
+            switch error {
+            case .truncated: throw .truncated(atByte: position)
+            case .tooLarge: throw .notCanonical("a number has more than 64 bits", atByte: start)
+            case .notShortest: throw .notCanonical("a number is not in its shortest form", atByte: start)
             }
-            shift += 7
         }
         guard result <= maximum else { throw .limit("a number", value: result, maximum: maximum) }
         return result

@@ -132,7 +132,9 @@ package struct KeyRotation<Key: RingKey>: Sendable {
     var sweepAt = MonotonicInstant.zero
     var lastDeadPeerDialed: PeerID?
     /// The time of the last exchange that a key mismatch triggered, by peer.
-    var lastRequestAt: [PeerID: MonotonicInstant] = [:]
+    ///
+    /// Its capacity is above the size of any cluster.
+    var lastRequestAt = BoundedCache<PeerID, MonotonicInstant>(capacity: 16_384)
     var effects: [Effect] = []
     /// The number of completed and failed exchanges since the start.
     package private(set) var exchangesDone: UInt64 = 0
@@ -211,13 +213,9 @@ package struct KeyRotation<Key: RingKey>: Sendable {
     /// Starts at most one exchange per peer and sweep, however many mismatches its traffic shows.
     private mutating func requestRing(_ peer: PeerID, at address: PeerAddress, _ now: MonotonicInstant) {
         if let last = lastRequestAt[peer], now < last + settings.sweepInterval { return }
-        if lastRequestAt.count >= Self.requestsTrackedMax { lastRequestAt = [:] }
         lastRequestAt[peer] = now
         exchange(with: peer, at: address, triesLeft: ring.entries.count)
     }
-
-    /// A bound above the size of any cluster.
-    private static var requestsTrackedMax: Int { 16_384 }
 
     private mutating func answered(_ number: UInt64, _ theirs: KeyRing<Key>, _ moment: Moment) {
         guard let exchange = exchanges.removeValue(forKey: number) else { return }

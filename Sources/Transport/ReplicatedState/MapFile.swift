@@ -33,7 +33,7 @@ package enum MapFile {
     }
 
     package static func fingerprint(of entry: [UInt8]) -> UInt64 {
-        Digest.of(entry).bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) }
+        Digest.of(entry).firstWord
     }
 
     static func encoded(_ records: [Record]) -> [UInt8] {

@@ -19,7 +19,7 @@ package protocol ReplicaContents: Sendable {
 
 /// One node's copy of one map: the table, its checksums, and the changes that its file lacks.
 package struct Replica<Entry: ReplicatedEntry>: ReplicaContents {
-    /// The most removed entries that are remembered, in about 1 MB.
+    /// The most removed entries that are remembered, in about 6 MB.
     private static var removedMax: Int { 65_536 }
     /// The obsolete records that a file may have beyond one for each entry, so that small files are rarely rewritten.
     private static var spareRecords: Int { 256 }
@@ -32,7 +32,7 @@ package struct Replica<Entry: ReplicatedEntry>: ReplicaContents {
 
     private let appends: Bool
     private var keys: [UInt64: Entry.Key] = [:]
-    private var removed: Set<UInt64> = []
+    private var removed = BoundedCache<UInt64, Void>(capacity: removedMax)
     private var unwritten: [MapFile.Record] = []
     /// The number of records in the file; nil if there is no intact file to append to.
     private var recordCount: Int?
@@ -83,7 +83,7 @@ package struct Replica<Entry: ReplicatedEntry>: ReplicaContents {
             guard let record = insert(entry) else { continue }
             unwritten.append(record)
             added.append(entry)
-            isNews = isNews || !removed.contains(record.fingerprint)
+            isNews = isNews || removed[record.fingerprint] == nil
         }
         return (added, isNews)
     }
@@ -95,8 +95,7 @@ package struct Replica<Entry: ReplicatedEntry>: ReplicaContents {
             guard contains(fingerprint) else { continue }
             drop(fingerprint)
             unwritten.append(MapFile.Record(fingerprint: fingerprint, entry: []))
-            if removed.count == Self.removedMax { removed = [] }
-            removed.insert(fingerprint)
+            removed[fingerprint] = ()
         }
     }
 

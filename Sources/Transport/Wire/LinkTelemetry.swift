@@ -10,9 +10,7 @@ final class LinkTelemetry {
     var counted = LinkCounters()
     var warnings = RateLimitedLog<Warning>()
     /// The error of the last failed dial of each address.
-    private(set) var dialFailures: [PeerAddress: WireError] = [:]
-    /// A full map is cleared; later dials fill it again.
-    private static let dialFailuresMax = 256
+    private(set) var dialFailures = BoundedCache<PeerAddress, WireError>(capacity: 256)
 
     init(clusterName: String, logger: Logger) {
         self.clusterName = clusterName
@@ -20,7 +18,6 @@ final class LinkTelemetry {
     }
 
     func recordDial(of address: PeerAddress, failure: WireError?) {
-        if dialFailures.count >= Self.dialFailuresMax { dialFailures = [:] }
         dialFailures[address] = failure
     }
 

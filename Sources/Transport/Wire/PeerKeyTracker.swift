@@ -17,7 +17,7 @@ final class PeerKeyTracker {
     static let noticeInterval: Duration = .seconds(2)
 
     var dialKeys = DialKeys(addressesMax: WireLimits.replaySendersMax)
-    private var noticedAt: [PeerID: ContinuousClock.Instant] = [:]
+    private var noticedAt = BoundedCache<PeerID, ContinuousClock.Instant>(capacity: WireLimits.replaySendersMax)
     private let notices: AsyncStream<KeyMismatch>.Continuation
 
     /// Reports key mismatches to `notices`.
@@ -30,7 +30,6 @@ final class PeerKeyTracker {
     ) {
         dialKeys.heard(key, at: address, sealing: sealing)
         if let last = noticedAt[peer], last.duration(to: now) < Self.noticeInterval { return }
-        if noticedAt.count >= WireLimits.replaySendersMax { noticedAt = [:] }
         noticedAt[peer] = now
         notices.yield(KeyMismatch(peer: peer, address: address))
     }

@@ -1,14 +1,11 @@
+internal import ClusterModel
 package import Logging
 
 /// Limits logging to one line per cause and minute.
 package struct RateLimitedLog<Cause: Hashable & Sendable>: Sendable {
     package static var interval: Duration { .seconds(60) }
-    /// The maximum number of tracked causes.
-    ///
-    /// With more, such as changing addresses, all are reset.
-    package static var causesMax: Int { 256 }
 
-    private var causes: [Cause: (loggedAt: ContinuousClock.Instant, silent: UInt64)] = [:]
+    private var causes = BoundedCache<Cause, (loggedAt: ContinuousClock.Instant, silent: UInt64)>(capacity: 256)
 
     package init() {}
 
@@ -17,7 +14,6 @@ package struct RateLimitedLog<Cause: Hashable & Sendable>: Sendable {
     package mutating func due(_ cause: Cause, at now: ContinuousClock.Instant) -> UInt64? {
         guard let last = causes[cause], last.loggedAt.duration(to: now) < Self.interval else {
             let silent = causes[cause]?.silent ?? 0
-            if causes.count >= Self.causesMax, causes[cause] == nil { causes = [:] }
             causes[cause] = (now, 0)
             return silent
         }

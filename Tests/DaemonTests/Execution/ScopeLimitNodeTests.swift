@@ -63,7 +63,9 @@ struct ScopeLimitNodeTests {
         func change(_ node: inout NodeConfiguration) {
             if node.name == "n1" { node.worker.labels = ["pool": "untrusted"] }
             node.worker.entitlements = [.networkHost]
-            Self.set("shop/pr-*", in: &node) { $0.constraints = ["pool=untrusted"] }
+            Self.set("shop/pr-*", in: &node) {
+                $0.constraints = ["pool=untrusted"].compactMap(LabelConstraint.init(flag:))
+            }
         }
         try await TestCluster.with(2, change: change) { cluster in
             #expect(try await Self.build("a", in: "shop/pr-7/narrowed", cluster) == "n1")
@@ -85,7 +87,7 @@ struct ScopeLimitNodeTests {
 
     @Test func `one setting confines pull requests to their nodes, and keeps their parent off them`() async throws {
         func change(_ node: inout NodeConfiguration) {
-            node.scopes.untrustedNodes = "pool=untrusted"
+            node.scopes.untrustedNodes = LabelConstraint(flag: "pool=untrusted")
             Self.set("shop/dev", in: &node) { $0.egress.allow = [] }
             if node.name == "n0" { node.worker.slots = 0 }
             if node.name == "n1" { node.worker.labels = ["pool": "untrusted"] }
@@ -238,7 +240,9 @@ struct ScopeLimitNodeTests {
                 node.worker.slots = 0
                 Self.set("slow", in: &node) { $0.stepTimeout = .seconds(1) }
             } else {
-                Self.set("confined", in: &node) { $0.constraints = ["pool=untrusted"] }
+                Self.set("confined", in: &node) {
+                    $0.constraints = ["pool=untrusted"].compactMap(LabelConstraint.init(flag:))
+                }
             }
         }
         try await TestCluster.with(2, change: change) { cluster in

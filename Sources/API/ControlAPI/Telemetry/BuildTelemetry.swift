@@ -2,6 +2,7 @@ internal import Authorization
 internal import ClusterModel
 internal import GRPCCore
 internal import GRPCTransport
+internal import GoFormats
 internal import Interfaces
 internal import LLB
 internal import Logging

@@ -1,4 +1,5 @@
 internal import Foundation
+internal import Sodium
 
 /// The cache scopes that a GitHub Actions runtime token grants to its job.
 ///
@@ -32,8 +33,8 @@ struct GitHubToken: Sendable, Hashable {
     /// Parses the payload of a JSON Web Token.
     init(_ text: String) throws(CacheOptionError) {
         let parts = text.split(separator: ".", omittingEmptySubsequences: false)
-        guard parts.count == 3, let payload = Self.decoded(parts[1]),
-            let claims = try? JSONDecoder().decode(Claims.self, from: payload)
+        guard parts.count == 3, let payload = [UInt8](base64URL: String(parts[1])),
+            let claims = try? JSONDecoder().decode(Claims.self, from: Data(payload))
         else { throw Self.invalidToken("it is not a JSON Web Token") }
         guard let list = claims.ac else { throw Self.invalidToken("invalid token without access controls") }
         guard let scopes = try? JSONDecoder().decode([Scope].self, from: Data(list.utf8)) else {
@@ -49,11 +50,5 @@ struct GitHubToken: Sendable, Hashable {
 
     private static func invalidToken(_ reason: String) -> CacheOptionError {
         .missing("unusable token for github actions cache: \(reason)", remedy: "pass ACTIONS_RUNTIME_TOKEN unchanged")
-    }
-
-    /// Decodes base64url without padding (RFC 7515 §2).
-    private static func decoded(_ text: Substring) -> Data? {
-        let plain = String(text).replacing("-", with: "+").replacing("_", with: "/")
-        return Data(base64Encoded: plain + String(repeating: "=", count: (4 - plain.count % 4) % 4))
     }
 }

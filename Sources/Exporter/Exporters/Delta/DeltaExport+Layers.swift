@@ -113,7 +113,7 @@ extension DeltaExport {
             report("exporting all layers, because " + reason)
             return nil
         }
-        guard !input.ignoresCache else { return startNewChain(because: "of --no-cache") }
+        guard !input.delta.ignoresCache else { return startNewChain(because: "of --no-cache") }
         let (base, baseCount) = (item.chain.layers.prefix(baseDiffIDs.count), baseDiffIDs.count)
         let image = try await openPrevious(for: item.platform, writer)
         if let reason = reasonForNewChain(image, base: baseDiffIDs) { return startNewChain(because: reason) }

@@ -42,12 +42,14 @@ extension DeltaExport {
     }
 
     /// Returns the comment of an image's last history entry: its number of base layers, and the newest revocation before it.
-    func comment(baseCount: Int) -> String { "peerbuild.delta base=\(baseCount) revocations=\(input.revocations)" }
+    func comment(baseCount: Int) -> String {
+        "peerbuild.delta base=\(baseCount) revocations=\(input.delta.revocations)"
+    }
 
     /// Returns why an image must not be continued although nothing is wrong with it.
     func reasonForNewChain(_ image: ImageLayers, base: [Digest]) -> String? {
         let noted = image.config.history?.last?.comment?.wholeMatch(of: /peerbuild\.delta base=(\d+) revocations=(\d+)/)
-        if noted.flatMap({ Int64($0.2) }) ?? 0 < input.revocations {
+        if noted.flatMap({ Int64($0.2) }) ?? 0 < input.delta.revocations {
             return "results were revoked since the previous image"
         }
         // The new base may be the first layers of the old one. An ordinary export marks the others if it changes their times.

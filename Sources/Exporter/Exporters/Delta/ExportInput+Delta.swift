@@ -3,24 +3,16 @@ internal import GoFormats
 package import Transfer
 
 extension ExportInput {
-    private static let revocationsKey = "peerbuild.delta.revocations"
-    private static let noCacheKey = "peerbuild.delta.no-cache"
-
     /// Whether the attributes ask for layers on top of a previous image.
     package var isDelta: Bool { attributes[DeltaExport.attribute].map { GoBool.parse($0) != false } ?? false }
+}
 
+/// What the coordinator knows about the previous images that a delta export may use.
+package struct DeltaLimits: Sendable {
     /// The generation of the newest revocation that affects the build's scope; 0 if there is none.
-    var revocations: Int64 { Int64(String(decoding: metadata[Self.revocationsKey] ?? [], as: UTF8.self)) ?? 0 }
-
+    package var revocations: Int64 = 0
     /// Whether the build has `--no-cache`.
-    var ignoresCache: Bool { metadata[Self.noCacheKey] != nil }
-
-    /// Sets what the coordinator knows about the previous images that a delta export may use.
-    package mutating func limitDelta(revocations: Int64, ignoresCache: Bool) {
-        guard isDelta else { return }
-        metadata[Self.revocationsKey] = Array("\(revocations)".utf8)
-        metadata[Self.noCacheKey] = ignoresCache ? [1] : nil
-    }
+    package var ignoresCache: Bool = false
 }
 
 /// Keeps the file lists of exported layers in the cluster, so that a delta export need not download them.

@@ -82,27 +82,15 @@ struct GitReference: Hashable, Sendable {
     private static func isRemote(_ text: String) -> Bool {
         for scheme in ["git://", "ssh://"] where text.hasPrefix(scheme) { return text.count > scheme.count }
         if text.hasPrefix("http://") || text.hasPrefix("https://") { return text.hasSuffix(".git") }
-        guard !text.contains("://"), let at = text.firstIndex(of: "@"), let colon = text.firstIndex(of: ":") else {
-            return false
-        }
-        let user = text[..<at]
-        return at < colon && !user.isEmpty && !user.contains("/") && text.index(after: colon) < text.endIndex
+        guard let short = URLParts(scpLike: text), let user = short.userInfo else { return false }
+        return !user.isEmpty && !user.contains(":") && !short.path.isEmpty
     }
 
     var usesSSH: Bool { remote.hasPrefix("ssh://") || !remote.contains("://") }
 
     /// The source identifier: host and path, then `#ref[:directory]`.
     var identifier: String {
-        var location = remote[...]
-        if let scheme = location.firstRange(of: "://") {
-            location = location[scheme.upperBound...]
-        } else if let colon = location.firstIndex(of: ":") {
-            location = location[..<colon] + "/" + location[location.index(after: colon)...]
-        }
-        if let slash = location.firstIndex(of: "/"), let at = location[..<slash].lastIndex(of: "@") {
-            location = location[location.index(after: at)...]
-        }
-        var text = "git://" + location
+        var text = URLParts.gitIdentifier(of: remote)
         if !ref.isEmpty || !directory.isEmpty { text += "#" + ref }
         if !directory.isEmpty { text += ":" + directory }
         return text

@@ -11,9 +11,7 @@ enum AddSource {
 
     /// Returns the attributes of the source op for `ADD URL`.
     static func attributes(ofDownload url: String, checksum: String) -> [String: String] {
-        let location = url.prefix { $0 != "?" && $0 != "#" }
-        let path = location.firstRange(of: "://").map { location[$0.upperBound...].drop { $0 != "/" } } ?? ""
-        let name = GoPath.base(PercentEncoding.decode(path))
+        let name = GoPath.base(PercentEncoding.decode(URLParts(url).path.prefix { $0 != "?" && $0 != "#" }))
         var attributes = ["http.filename": name == "/" || name == "." ? "__unnamed__" : name]
         if !checksum.isEmpty { attributes["http.checksum"] = checksum }
         return attributes

@@ -1,5 +1,5 @@
 internal import Foundation
-internal import LLB
+internal import GoFormats
 
 /// Removes passwords and tokens from a build's options.
 ///

@@ -1,3 +1,4 @@
+internal import GoFormats
 package import OCI
 
 /// One op of a definition, with the exact bytes that its digest covers.

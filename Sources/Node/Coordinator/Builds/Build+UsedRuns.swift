@@ -28,7 +28,7 @@ extension Build {
         let own: [Digest] = result.allReferences.compactMap { graph(of: $0)?.target?.vertex }
         let scope: CacheScope = request.identity.scope
         func hash(_ digest: Digest) -> UInt64 {
-            scope.storageKey(digest).bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) }
+            scope.storageKey(digest).firstWord
         }
         for vertex in usedRuns.withLock({ $0.inputs.union(own) }) {
             let known: [Lineage.Run] = await node.solver.runs(of: vertex, for: id)

@@ -103,7 +103,7 @@ package final class BuildController: BuildBackend, NodeComponent {
             throw BuildError("granting entitlement \(name) is not allowed by build daemon configuration" + reason)
         }
         let project = "\(request.attributes["vcs:source"] ?? "") \(BuildName.of(request))"
-        request.identity.project = Digest.of(project.utf8).bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) }
+        request.identity.project = Digest.of(project.utf8).firstWord
         request.identity.egress = coordinator.settings.scopes.egressRules(of: request.identity.scope)
         request.usesProxyNetwork = request.usesProxyNetwork || coordinator.containers.steps.requiresProxy
         _ = try ProvenanceWriter.options(of: request)

@@ -1,4 +1,5 @@
 internal import Authorization
+internal import ClusterModel
 internal import GoFormats
 internal import Interfaces
 internal import Scheduler

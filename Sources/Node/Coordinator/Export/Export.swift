@@ -103,10 +103,9 @@ struct Export: Sendable {
                 var input = ExportInput(
                     items: try Self.items(trees, result), metadata: result.metadata, attributes: attributes,
                     isMultiPlatform: result.isMultiPlatform)
-                input.limitDelta(
-                    revocations: node.solver.records.invalidations.table.revocationGeneration(
-                        in: build.request.identity.scope),
-                    ignoresCache: build.request.attributes["no-cache"] == "")
+                input.delta.revocations = node.solver.records.invalidations.table.revocationGeneration(
+                    in: build.request.identity.scope)
+                input.delta.ignoresCache = build.request.attributes["no-cache"] == ""
                 if exporter.type == .image {
                     try input.findOwnHosts(node.savedImages.isOwn(host:))
                     try await markIfSaved(&input)

@@ -3,6 +3,7 @@ internal import CacheMiss
 internal import ClusterCache
 internal import ClusterModel
 internal import Foundation
+internal import GoFormats
 internal import Interfaces
 internal import LLB
 internal import OCI

@@ -265,7 +265,7 @@ struct SourceIdentification: SourceResolver {
                 session: isUpload ? reader.owner : reader.clients, build: metadata.build, progress: progress),
             sessions: reader.sessions)
         let chain = try await pinnedSnapshot(for: reader, progress) { try await metadata.downloads.tree(of: file) }
-        records.recordUse(of: chain, .regular, "http url \(HTTPSource.withoutCredentials(source.identifier))")
+        records.recordUse(of: chain, .regular, "http url \(URLCredentials.removed(from: source.identifier))")
         // The time is not content: a `COPY` of the same bytes still hits the cache, a use of the whole snapshot does
         // not.
         var found = try contentIdentity(of: chain, kind: "http", time: file.modified)

@@ -20,7 +20,7 @@ extension NodeConfiguration {
     }
 
     /// Whether the node has the label of `--untrusted-nodes`.
-    var isUntrustedNode: Bool { worker.labels.contains { "\($0)=\($1)" == scopes.untrustedNodes } }
+    var isUntrustedNode: Bool { worker.labels.contains { "\($0)=\($1)" == scopes.untrustedNodes?.flag } }
 
     /// Returns the capabilities of a node with this configuration, including those that it detects.
     func capabilities(of id: PeerID, steps: ContainerExecutor) -> LocalCapabilities {

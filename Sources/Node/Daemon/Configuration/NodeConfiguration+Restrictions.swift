@@ -39,7 +39,7 @@ extension NodeConfiguration {
 
     /// A node that was meant for untrusted builds, and whose label differs, would get the secrets of trusted ones.
     private var labelProblems: [String] {
-        guard let reserved = scopes.untrustedNodes else { return [] }
+        guard let reserved = scopes.untrustedNodes?.flag else { return [] }
         guard !reserved.contains(where: { $0.isWhitespace || ",\"'".contains($0) }) else {
             return ["--untrusted-nodes: \"\(reserved)\" must be one KEY=VALUE, without spaces"]
         }

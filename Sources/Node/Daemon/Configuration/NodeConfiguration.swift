@@ -276,11 +276,7 @@ package struct NodeConfiguration: Sendable {
                 \.worker.labels, .labels, .flag("label"), key: "worker.oci.labels", aliases: ["cluster.labels"],
                 help: "Set a label on the node, for placement constraints"),
             Setting(
-                \.scopes.untrustedNodes,
-                .optional(
-                    .string("label", "KEY=VALUE") {
-                        $0.split(separator: "=").count == 2 && $0.count { "=!".contains($0) } == 1
-                    }), .flag("untrusted-nodes"), key: "cluster.untrusted-nodes",
+                \.scopes.untrustedNodes, .optional(.label), .flag("untrusted-nodes"), key: "cluster.untrusted-nodes",
                 help: "Run untrusted builds only on nodes with this label, and all other builds only on the rest"),
             Setting(
                 \.worker.platforms, .list(.platform), .flag("platform"), key: "worker.oci.platforms",

@@ -325,13 +325,20 @@ extension SettingType<BuildPriority> {
     }
 }
 
-extension SettingType<String> {
+extension SettingType<LabelConstraint> {
     static var labelConstraint: Self {
-        .string("constraint", "one KEY=VALUE or KEY!=VALUE, without spaces") { text in
+        .scalar("constraint", "one KEY=VALUE or KEY!=VALUE, without spaces", format: \.flag) { text in
             // Every node meets `pool != a` and `pool!=a,pool!=b`, since none has such a label.
-            guard let constraint = LabelConstraint(flag: text), !constraint.value.contains("=") else { return false }
-            return !text.contains { $0.isWhitespace || ",\"'".contains($0) }
+            guard let constraint = LabelConstraint(flag: text), !constraint.value.contains("=") else { return nil }
+            return text.contains { $0.isWhitespace || ",\"'".contains($0) } ? nil : constraint
         }.unsplit
+    }
+
+    static var label: Self {
+        .scalar("label", "KEY=VALUE", format: \.flag) { text in
+            let isPair: Bool = text.split(separator: "=").count == 2 && text.count { "=!".contains($0) } == 1
+            return isPair ? LabelConstraint(flag: text) : nil
+        }
     }
 }
 

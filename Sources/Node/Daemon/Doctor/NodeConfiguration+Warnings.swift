@@ -25,7 +25,7 @@ extension NodeConfiguration {
         node.labels = worker.labels
         let admitted = untrusted.map { ScopeLimits(of: $0, in: scopes) }.filter { limits in
             var required = PlacementConstraints()
-            required.labels = limits.constraints.compactMap { LabelConstraint(flag: $0) }
+            required.labels = limits.constraints
             return required.isSatisfied(by: node)
         }
         // Even without slots, a node runs the frontend images and gateway containers of its clients.

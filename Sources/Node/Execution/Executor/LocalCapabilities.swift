@@ -101,10 +101,11 @@ package final class LocalCapabilities: NodeComponent {
     package func denial(ofProgramIn scope: CacheScope, using options: OptionCheck = OptionCheck()) -> String? {
         let limits = ScopeLimits(of: scope, in: scopes)
         var required = PlacementConstraints()
-        required.labels = limits.constraints.compactMap { .init(flag: $0) }
+        required.labels = limits.constraints
         required.allowsZeroSlots = true
         guard required.isSatisfied(by: configured) else {
-            return "scope \(scope) is confined to nodes with \(limits.constraints.joined(separator: " and ")), and "
+            return
+                "scope \(scope) is confined to nodes with \(limits.constraints.map(\.flag).joined(separator: " and ")), and "
                 + "\(configured.name) is not one of them"
         }
         return options.denial(in: scope, limits)

@@ -33,13 +33,17 @@ extension PlacementConstraints {
             throw VertexFailure("invalid worker constraint: \(error)")
         }
         return try terms.map { term throws(VertexFailure) in
-            switch term.test {
-            case .present: try LabelConstraint(field: term.field, .exists)
-            case .absent, .ordered: throw VertexFailure("invalid worker constraint: \(filter)")
-            case .equal(let value): try LabelConstraint(field: term.field, .equals, value)
-            case .unequal(let value): try LabelConstraint(field: term.field, .differs, value)
-            case .pattern(let regexp): try LabelConstraint(field: term.field, .matches, regexp.pattern)
-            }
+            let (comparison, value): (LabelConstraint.Operator, String) =
+                switch term.test {
+                case .present: (.exists, "")
+                case .absent, .ordered: throw VertexFailure("invalid worker constraint: \(filter)")
+                case .equal(let value): (.equals, value)
+                case .unequal(let value): (.differs, value)
+                case .pattern(let regexp): (.matches, regexp.pattern)
+                }
+            do throws(LabelConstraint.Invalid) {
+                return try LabelConstraint(field: term.field, comparison, value)
+            } catch { throw VertexFailure(error.message) }
         }
     }
 }

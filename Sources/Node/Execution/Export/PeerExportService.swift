@@ -82,6 +82,8 @@ package struct PeerExportService: Sendable {
         var input = ExportInput(
             items: items, metadata: metadata, attributes: message.attributes, isMultiPlatform: message.platforms)
         input.saving = try PeerMessage.saving(message.saving)
+        input.delta.revocations = message.deltaRevocations
+        input.delta.ignoresCache = message.deltaIgnoresCache
         return ExportRunner.Request(
             build: try PeerMessage.identity(message.build), exporter: exporter, index: Int(message.index), input: input,
             session: session)
@@ -109,6 +111,8 @@ package struct PeerExportService: Sendable {
             $0.index = UInt32(clamping: request.index)
             $0.platforms = request.input.isMultiPlatform
             $0.saving = PeerMessage.saving(request.input.saving)
+            $0.deltaRevocations = request.input.delta.revocations
+            $0.deltaIgnoresCache = request.input.delta.ignoresCache
             $0.items = request.input.items.map { item in
                 .with {
                     $0.platform = item.id

@@ -1,5 +1,6 @@
 internal import Client
 internal import Foundation
+internal import GoFormats
 internal import Provenance
 
 /// What buildx sends about the Git work tree of a local context: options for provenance and names, and image labels.
@@ -38,7 +39,8 @@ extension BuildPlan {
                     + "check `git -C \(context) status`, or unset the variable")
         }
         let (top, commit, remote): (String, String, String) = (lines[0], lines[1], lines[2])
-        for (name, value) in [("revision", commit), ("source", Redaction.address(remote))] where !value.isEmpty {
+        for (name, value) in [("revision", commit), ("source", URLCredentials.masked(url: remote))] where !value.isEmpty
+        {
             if hasLabels { request.attributes["label:org.opencontainers.image." + name] = value }
             if hasInfo { request.attributes["vcs:" + name] = value }
         }

@@ -19,6 +19,17 @@ struct RetentionPlan: Sendable {
         var scope = CacheScope.root
     }
 
+    private struct Usage {
+        var bytes: Int64 = 0
+        var items: Int = 0
+
+        func adding(_ other: Usage) -> Usage { Usage(bytes: bytes &+ other.bytes, items: items + other.items) }
+
+        func fits(_ limits: Limits, dividedBy divisor: Int = 1) -> Bool {
+            bytes <= limits.bytes / Int64(divisor) && items <= limits.items / divisor
+        }
+    }
+
     /// The oldest intact upload of a layer or blob.
     private struct Content {
         let version: UInt64
@@ -79,7 +90,7 @@ struct RetentionPlan: Sendable {
             contentIndices[key.position] = index
             let waiting = item.created > now - Self.unreferencedSeconds ? candidate(item, needing: [index]) : nil
             contents.append(
-                Content(version: Self.word(item.version), packs: packs.map { ($0.id, $0.bytes) }, waiting: waiting))
+                Content(version: item.version.firstWord, packs: packs.map { ($0.id, $0.bytes) }, waiting: waiting))
         }
         for (key, items) in part.items where !key.isContent && key.kind != .lostPack {
             let complete = items.compactMap { item in
@@ -109,10 +120,8 @@ struct RetentionPlan: Sendable {
     /// A hash of an item's ID; a collision keeps an item too long.
     private func id(of item: BucketItem) -> UInt64 {
         let access = item.access.scope.path.utf8.reduce(UInt64(item.access.level.rawValue)) { $0 &* 131 &+ UInt64($1) }
-        return SplitMix64.mix(item.key.position ^ SplitMix64.mix(access)) ^ Self.word(item.version)
+        return SplitMix64.mix(item.key.position ^ SplitMix64.mix(access)) ^ item.version.firstWord
     }
-
-    private static func word(_ digest: Digest) -> UInt64 { digest.bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) } }
 
     /// Chooses the items, once all parts were added.
     mutating func decide(_ limits: Limits, isUntrusted: (CacheScope) -> Bool = { _ in false }) {
@@ -120,8 +129,8 @@ struct RetentionPlan: Sendable {
             (item.isImage ? .min : -item.lastUsed, item.contents.count, item.id)
         }
         let areUntrusted = accesses.map { isUntrusted($0.scope) }
-        var (total, untrusted) = (SIMD2<Int>.zero, SIMD2<Int>.zero)
-        let most = SIMD2(Int(limits.bytes), limits.items)
+        var total = Usage()
+        var untrusted = Usage()
         var ranked = exchange(&candidates, with: []) + contents.compactMap(\.waiting)
         ranked.sort { rank($0) < rank($1) }
         for item in ranked {
@@ -130,22 +139,22 @@ struct RetentionPlan: Sendable {
                 !contents[$0].readers.contains(item.access)
             }
             let new = Dictionary(added.flatMap { contents[$0].packs }.filter { !packs.contains($0.id) }) { $1 }
-            let size = SIMD2(Int(new.values.reduce(0, +)), 1 + added.count)
+            let size = Usage(bytes: new.values.reduce(0, +), items: 1 + added.count)
             if limits.scope.contains(scope) {
-                let share = areUntrusted[Int(item.access)] ? size : .zero
-                let fits =
-                    all(total &+ size .<= most)
-                    && (share == .zero || all(untrusted &+ share .<= most / Self.untrustedDivisor))
+                let isUntrusted: Bool = areUntrusted[Int(item.access)]
+                let fits: Bool =
+                    total.adding(size).fits(limits)
+                    && (!isUntrusted || untrusted.adding(size).fits(limits, dividedBy: Self.untrustedDivisor))
                 guard item.isImage || item.lastUsed >= limits.keptSince || fits && item.lastUsed >= limits.usedSince
                 else { continue }
-                total = total &+ size
-                untrusted = untrusted &+ share
+                total = total.adding(size)
+                if isUntrusted { untrusted = untrusted.adding(size) }
             }
             keptIDs.insert(item.id)
             for index in added { contents[index].readers.append(item.access) }
             packs.formUnion(new.keys)
             let known = usage[scope] ?? (0, 0)
-            usage[scope] = (known.bytes + Int64(size.x), max(known.lastUsed, item.lastUsed))
+            usage[scope] = (known.bytes + size.bytes, max(known.lastUsed, item.lastUsed))
         }
         references = []
     }
@@ -155,7 +164,7 @@ struct RetentionPlan: Sendable {
         part.items.flatMap { key, items -> [BucketItem] in
             guard key.isContent else { return items.filter { keptIDs.contains(id(of: $0)) } }
             guard let content = contentIndices[key.position].map({ contents[Int($0)] }),
-                var item = items.first(where: { Self.word($0.version) == content.version })
+                var item = items.first(where: { $0.version.firstWord == content.version })
             else { return [] }
             return content.readers.map {
                 item.access = accesses[Int($0)]

@@ -148,8 +148,3 @@ struct RecentValues: Hashable, Sendable {
         }
     }
 }
-
-extension Digest {
-    /// The first 64 bits, as a hash.
-    var firstWord: UInt64 { bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) } }
-}

@@ -2111,6 +2111,17 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: @unchecked Sendable 
   /// Clears the value of `saving`. Subsequent reads from it will return its default value.
   package mutating func clearSaving() {_uniqueStorage()._saving = nil}
 
+  /// See `DeltaLimits`.
+  package var deltaRevocations: Int64 {
+    get {_storage._deltaRevocations}
+    set {_uniqueStorage()._deltaRevocations = newValue}
+  }
+
+  package var deltaIgnoresCache: Bool {
+    get {_storage._deltaIgnoresCache}
+    set {_uniqueStorage()._deltaIgnoresCache = newValue}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated struct Item: Sendable {
@@ -6776,7 +6787,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportCall: SwiftProtobuf.Message, Swift
 
 nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExportRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{3}has_session\0\u{1}attributes\0\u{1}metadata\0\u{1}items\0\u{1}exporter\0\u{1}index\0\u{1}platforms\0\u{1}saving\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{3}has_session\0\u{1}attributes\0\u{1}metadata\0\u{1}items\0\u{1}exporter\0\u{1}index\0\u{1}platforms\0\u{1}saving\0\u{3}delta_revocations\0\u{3}delta_ignores_cache\0")
 
   fileprivate class _StorageClass {
     var _build: Peerbuild_Peer_V1_BuildIdentity? = nil
@@ -6789,6 +6800,8 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
     var _index: UInt32 = 0
     var _platforms: Bool = false
     var _saving: Peerbuild_Peer_V1_ExportRequest.Saving? = nil
+    var _deltaRevocations: Int64 = 0
+    var _deltaIgnoresCache: Bool = false
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -6809,6 +6822,8 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
       _index = source._index
       _platforms = source._platforms
       _saving = source._saving
+      _deltaRevocations = source._deltaRevocations
+      _deltaIgnoresCache = source._deltaIgnoresCache
     }
   }
 
@@ -6837,6 +6852,8 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
         case 8: try { try decoder.decodeSingularUInt32Field(value: &_storage._index) }()
         case 9: try { try decoder.decodeSingularBoolField(value: &_storage._platforms) }()
         case 10: try { try decoder.decodeSingularMessageField(value: &_storage._saving) }()
+        case 11: try { try decoder.decodeSingularInt64Field(value: &_storage._deltaRevocations) }()
+        case 12: try { try decoder.decodeSingularBoolField(value: &_storage._deltaIgnoresCache) }()
         default: break
         }
       }
@@ -6879,6 +6896,12 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
       try { if let v = _storage._saving {
         try visitor.visitSingularMessageField(value: v, fieldNumber: 10)
       } }()
+      if _storage._deltaRevocations != 0 {
+        try visitor.visitSingularInt64Field(value: _storage._deltaRevocations, fieldNumber: 11)
+      }
+      if _storage._deltaIgnoresCache != false {
+        try visitor.visitSingularBoolField(value: _storage._deltaIgnoresCache, fieldNumber: 12)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -6898,6 +6921,8 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
         if _storage._index != rhs_storage._index {return false}
         if _storage._platforms != rhs_storage._platforms {return false}
         if _storage._saving != rhs_storage._saving {return false}
+        if _storage._deltaRevocations != rhs_storage._deltaRevocations {return false}
+        if _storage._deltaIgnoresCache != rhs_storage._deltaIgnoresCache {return false}
         return true
       }
       if !storagesAreEqual {return false}

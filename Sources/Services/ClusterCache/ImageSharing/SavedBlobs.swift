@@ -29,7 +29,7 @@ package final class SavedBlobs: SavedBlobReader {
     private let jobs: TaskRegistry
     private let verifications: SingleFlight<Copy, Bool>
     /// The time until which each copy counts as intact.
-    private let verified = Mutex<[Copy: ContinuousClock.Instant]>([:])
+    private let verified = Mutex(BoundedCache<Copy, ContinuousClock.Instant>(capacity: verificationsMax))
 
     private var content: ContentStore { fetcher.content }
 
@@ -131,10 +131,7 @@ package final class SavedBlobs: SavedBlobReader {
     }
 
     private func markVerified(_ copy: Copy) {
-        verified.withLock { all in
-            if all.count >= Self.verificationsMax { all = [:] }
-            all[copy] = .now + Self.verificationLifetime
-        }
+        verified.withLock { $0[copy] = .now + Self.verificationLifetime }
     }
 }
 

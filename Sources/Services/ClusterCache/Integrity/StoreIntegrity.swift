@@ -31,7 +31,7 @@ package final class StoreIntegrity: NodeComponent {
     let logger: Logger
     package let corruption: CorruptionLog
     /// The build for which each build context was last verified.
-    let verifiedContexts = Mutex<[Digest: BuildID]>([:])
+    let verifiedContexts = Mutex(BoundedCache<Digest, BuildID>(capacity: verifiedContextsMax))
     private let records: RecordIndex
     private let dialer: any PeerDialer
     private let jobs: TaskRegistry
@@ -94,7 +94,9 @@ package final class StoreIntegrity: NodeComponent {
         let count = snapshots.quarantineCount
         let layers = Set(trees.flatMap(\.layers).map(\.id)).sorted()
         guard try await verify(layers) else { throw CorruptDataError() }
-        let substitutes = try await checking { try trees.flatMap(LayerVerifier(of: snapshots).substitutes) }
+        let substitutes = try await checking {
+            try trees.flatMap { try LayerVerifier(of: snapshots).substitutes(in: $0, chargedTo: .current) }
+        }
         guard try await verify(substitutes), !snapshots.hasQuarantined(anyOf: layers, since: count) else {
             throw CorruptDataError()
         }
@@ -289,7 +291,6 @@ extension StoreIntegrity {
         }
         guard try await verify(contexts) else { throw CorruptDataError() }
         verifiedContexts.withLock { verified in
-            if verified.count >= Self.verifiedContextsMax { verified = [:] }
             for layer in contexts { verified[layer] = build }
         }
     }

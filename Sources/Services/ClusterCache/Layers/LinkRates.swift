@@ -6,10 +6,10 @@ internal import Synchronization
 package final class LinkRates: Sendable {
     /// Smaller pulls measure latency rather than throughput.
     private static let sampleBytesMin: Int64 = 4 << 20
-    /// At this number of peers all rates are forgotten, because most belong to nodes that are gone.
+    /// Beyond this number of peers, most rates belong to nodes that are gone.
     private static let peersMax = 4_096
 
-    private let rates = Mutex<[PeerID: DownloadRate]>([:])
+    private let rates = Mutex(BoundedCache<PeerID, DownloadRate>(capacity: peersMax))
 
     /// The rate in bytes per second; nil before the first sample.
     package subscript(peer: PeerID) -> Double? { rates.withLock { $0[peer]?.bytesPerSecond } }
@@ -22,8 +22,9 @@ package final class LinkRates: Sendable {
             let (peer, sent) = received.first(where: { $0.value >= bytes - bytes / 10 })
         else { return }
         rates.withLock { rates in
-            if rates.count >= Self.peersMax { rates = [:] }
-            rates[peer, default: DownloadRate()].record(bytes: sent, seconds: seconds)
+            var rate: DownloadRate = rates[peer] ?? DownloadRate()
+            rate.record(bytes: sent, seconds: seconds)
+            rates[peer] = rate
         }
     }
 }

@@ -447,16 +447,15 @@ extension FoundRecord {
 struct UseThrottle: Sendable {
     /// The minimum number of seconds between recorded uses of one key.
     static let interval: Int64 = 60
-    /// The maximum number of tracked keys; beyond it, the table is cleared.
+    /// The maximum number of tracked keys.
     static let keysMax = 65_536
 
-    private var recordedAt: [CacheKey: Int64] = [:]
+    private var recordedAt = BoundedCache<CacheKey, Int64>(capacity: keysMax)
 
     /// Returns whether a use of `key` at `now`, in Unix seconds, should be recorded, and if so starts a new interval.
     mutating func isDue(_ key: CacheKey, at now: Int64) -> Bool {
         // A clock that was set back must not suppress a key.
         if let last = recordedAt[key], (0..<Self.interval).contains(now - last) { return false }
-        if recordedAt.count >= Self.keysMax, recordedAt[key] == nil { recordedAt = [:] }
         recordedAt[key] = now
         return true
     }

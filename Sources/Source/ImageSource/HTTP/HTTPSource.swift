@@ -3,6 +3,7 @@ package import ContentStore
 internal import Files
 internal import Foundation
 internal import Glibc
+internal import GoFormats
 package import HTTP
 package import Interfaces
 package import OCI
@@ -90,7 +91,7 @@ package final class HTTPSource: Sendable {
         if let signature = attributes.signature {
             try await signature.verify(content.path(of: entry.digest), url: url)
         }
-        let isAnonymous = entry.isPublic == true && Self.withoutCredentials(url) == url
+        let isAnonymous = entry.isPublic == true && URLCredentials.removed(from: url) == url
         return (entry.file(url: url, attributes: attributes), Self.uploadPath(url) == nil && !isAnonymous)
     }
 
@@ -100,7 +101,7 @@ package final class HTTPSource: Sendable {
     package func isPublic(
         _ file: HTTPFile, at url: String, attributes: HTTPAttributes, for build: BuildIdentity?
     ) async -> Bool {
-        let url = Self.withoutCredentials(url)
+        let url = URLCredentials.removed(from: url)
         var attributes = attributes
         attributes.authHeaderSecret = nil
         let (key, scope) = (HTTPSourceCache.requestKey(url, attributes), build?.scope ?? .root)
@@ -125,16 +126,6 @@ package final class HTTPSource: Sendable {
         entry.isPublic = true
         try? cache.store(entry, for: key, in: scope)
         return true
-    }
-
-    /// Removes the user and password from a URL.
-    package static func withoutCredentials(_ url: String) -> String {
-        // As a `Character`, a delimiter would merge with a combining mark beside it.
-        let bytes = Array(url.utf8)
-        guard let start = bytes.firstRange(of: "://".utf8)?.upperBound,
-            let at = bytes[start...].prefix(while: { !"/?#".utf8.contains($0) }).lastIndex(of: UInt8(ascii: "@"))
-        else { return url }
-        return String(decoding: bytes[..<start] + bytes[(at + 1)...], as: UTF8.self)
     }
 
     /// Returns the request for a URL, without an `Authorization` header.

@@ -9,7 +9,7 @@ package import Registry
 /// must query the registry before they may use a cached image. A tag's entry is valid only in the scope that resolved
 /// it and in its descendants.
 package actor ResolutionCache {
-    /// The maximum number of references; beyond it, the oldest half is evicted.
+    /// The maximum number of references.
     private static let countMax = 4096
     /// The maximum number of clients per reference.
     private static let clientsMax = 16
@@ -46,11 +46,10 @@ package actor ResolutionCache {
         var manifest: Digest
     }
 
-    private var entries: [Reference: [Entry]] = [:]
-    private var order: [Reference] = []
+    private var entries = BoundedCache<Reference, [Entry]>(capacity: countMax)
     private var sessions = SessionCache<Reference, Descriptor>()
     private var fallbacks = SessionCache<Reference, Descriptor>()
-    private var served: Set<ServedManifest> = []
+    private var served = BoundedCache<ServedManifest, Void>(capacity: countMax)
 
     package init() {}
 
@@ -95,27 +94,22 @@ package actor ResolutionCache {
     }
 
     private func record(_ answer: Entry, for reference: Reference) {
-        if entries[reference] == nil { order.append(reference) }
-        var all = entries[reference, default: []].filter { $0.client != answer.client }
+        var all = (entries[reference] ?? []).filter { $0.client != answer.client }
         all.append(answer)
         // The oldest of the deepest scopes is evicted, so that many children cannot displace their parent.
         let depths = all.map(\.client.scope.components.count)
         if all.count > Self.clientsMax, let index = depths.max().flatMap(depths.firstIndex) { all.remove(at: index) }
         entries[reference] = all
-        guard order.count > Self.countMax else { return }
-        for old in order.prefix(Self.countMax / 2) { entries[old] = nil }
-        order.removeFirst(Self.countMax / 2)
     }
 
     /// Whether the host itself has served the content to this node.
     ///
     /// A host that only reports a digest may never have had the content.
     func hasServed(_ host: String, _ manifest: Digest) -> Bool {
-        served.contains(ServedManifest(host: host, manifest: manifest))
+        served[ServedManifest(host: host, manifest: manifest)] != nil
     }
 
     func markServed(_ host: String, _ manifest: Digest) {
-        if served.count >= Self.countMax { served = [] }
-        served.insert(ServedManifest(host: host, manifest: manifest))
+        served[ServedManifest(host: host, manifest: manifest)] = ()
     }
 }

@@ -156,18 +156,17 @@ package struct ReceivedDatagram: Sendable, Hashable {
 
 /// Caches conversions between text addresses and socket addresses, which every datagram needs.
 struct AddressCache {
-    /// The maximum number of entries per direction; a full cache is cleared.
+    /// The maximum number of entries per direction.
     static let entriesMax = 8_192
 
-    private var names: [KernelAddress: PeerAddress] = [:]
-    private var kernelForms: [PeerAddress: KernelAddress] = [:]
+    private var names = BoundedCache<KernelAddress, PeerAddress>(capacity: entriesMax)
+    private var kernelForms = BoundedCache<PeerAddress, KernelAddress>(capacity: entriesMax)
 
     /// Returns the text form; nil if the address has none.
     mutating func name(of kernel: KernelAddress) -> PeerAddress? {
         if let known = names[kernel] { return known }
         guard let text = SocketAddress(kernel) else { return nil }
         let name = PeerAddress(text)
-        if names.count >= Self.entriesMax { names = [:] }
         names[kernel] = name
         return name
     }
@@ -176,7 +175,6 @@ struct AddressCache {
     mutating func kernelForm(of name: PeerAddress) throws(UVError) -> KernelAddress {
         if let known = kernelForms[name] { return known }
         let kernel = try KernelAddress(SocketAddress(name))
-        if kernelForms.count >= Self.entriesMax { kernelForms = [:] }
         kernelForms[name] = kernel
         return kernel
     }

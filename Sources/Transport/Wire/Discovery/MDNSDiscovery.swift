@@ -1,4 +1,5 @@
 package import ClusterModel
+internal import DNS
 package import Logging
 internal import UVLoop
 

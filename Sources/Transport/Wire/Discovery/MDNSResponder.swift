@@ -1,4 +1,5 @@
 package import ClusterModel
+package import DNS
 internal import IPAddresses
 
 /// The state machine for discovering nodes by multicast DNS and DNS-SD (RFC 6762, RFC 6763).

@@ -1,13 +1,10 @@
+internal import ClusterModel
+internal import DNS
 internal import HTTP
 package import IPAddresses
 
 /// A DNS query with one question (RFC 1035 §4.1), which is passed on as it arrived.
 package struct DNSQuery: Sendable {
-    /// The record types that the egress filter reads.
-    enum Kind: Int {
-        case a = 1, cname = 5, aaaa = 28, srv = 33
-    }
-
     /// Response codes.
     enum Code: UInt8 {
         case success = 0, serverFailure = 2, noSuchName = 3
@@ -27,31 +24,33 @@ package struct DNSQuery: Sendable {
     }
 
     private static let headerBytes = 12
-    /// A name has at most 127 labels, so more labels and pointers than this form a loop.
-    private static let nameStepsMax = 256
 
     let bytes: [UInt8]
     /// In lower case; empty unless it consists of letters, digits, `-` and `_`.
     let name: String
-    /// Nil for any other type, or a class other than IN.
-    let kind: Kind?
+    /// Nil for an unknown type, or a class other than IN.
+    let kind: DNSMessage.Kind?
     private let questionEnd: Int
 
     var asksForAddress: Bool { kind == .a || kind == .aaaa }
 
     /// Nil if the message is malformed or not a standard query.
     package init?(_ bytes: [UInt8]) {
+        var reader: ByteReader = ByteReader(bytes, from: Self.headerBytes)
         guard bytes.count > Self.headerBytes, bytes[2] & 0xf8 == 0, bytes[4...5] == [0, 1],
-            let (name, end) = Self.name(in: bytes, at: Self.headerBytes, followsPointers: false), end + 4 <= bytes.count
+            let name = try? DNSMessage.name(&reader, in: bytes),
+            // A pointer could only lead into the header.
+            reader.position == Self.headerBytes + name.encoded.count,
+            let type = try? reader.read(UInt16.self), let group = try? reader.read(UInt16.self)
         else { return nil }
         self.bytes = bytes
-        self.name = name
-        kind = Self.number(in: bytes, at: end + 2) == 1 ? Kind(rawValue: Self.number(in: bytes, at: end)) : nil
-        questionEnd = end + 4
+        self.name = name.host
+        kind = group == DNSMessage.internetClass ? DNSMessage.Kind(rawValue: type) : nil
+        questionEnd = reader.position
     }
 
     /// Creates a recursive query; nil if the name is invalid.
-    init?(name: String, _ kind: Kind, id: UInt16) {
+    init?(name: String, _ kind: DNSMessage.Kind, id: UInt16) {
         let labels = name.split(separator: ".").flatMap { [UInt8(clamping: $0.utf8.count)] + Array($0.utf8) }
         let header: [UInt8] = [UInt8(id >> 8), UInt8(id & 0xff), 1, 0, 0, 1, 0, 0, 0, 0, 0, 0]
         let end: [UInt8] = [0, 0, UInt8(kind.rawValue), 0, 1]
@@ -71,54 +70,31 @@ package struct DNSQuery: Sendable {
 
     /// Reads the answer section of a response, as far as it is complete; nil if the message does not answer this query.
     package func answer(in response: [UInt8]) -> Answer? {
+        var reader: ByteReader = ByteReader(response, from: Self.headerBytes)
         guard response.count >= questionEnd, response[..<2] == bytes[..<2], response[2] & 0x80 != 0,
-            Self.name(in: response, at: Self.headerBytes)?.text == name
+            (try? DNSMessage.name(&reader, in: response))?.host == name
         else { return nil }
-        var (answer, position) = (Answer(bytes: response), questionEnd)
-        for _ in 0..<Self.number(in: response, at: 6) {
-            guard let fields = Self.name(in: response, at: position)?.end, fields + 10 <= response.count else { break }
-            let start = fields + 10
-            position = start + Self.number(in: response, at: fields + 8)
-            guard position <= response.count else { break }
-            let (data, kind) = (response[start..<position], Kind(rawValue: Self.number(in: response, at: fields)))
-            if kind == .a && data.count == 4 || kind == .aaaa && data.count == 16 {
-                answer.addresses.append(IPAddress(bytes: Array(data)))
-            } else if kind == .cname || kind == .srv {
-                // An SRV record starts with priority, weight and port (RFC 2782).
-                let target = Self.name(in: response, at: kind == .srv ? start + 6 : start)?.text ?? ""
-                if !target.isEmpty { answer.targets.append(target) }
+        reader = ByteReader(response, from: questionEnd)
+        var answer: Answer = Answer(bytes: response)
+        for _ in 0..<(Int(response[6]) << 8 | Int(response[7])) {
+            switch (try? DNSMessage.record(&reader, in: response))?.content {
+            case nil: return answer
+            case .address(let address): answer.addresses.append(IPAddress(bytes: address))
+            case .alias(let target), .service(let target, _):
+                if !target.host.isEmpty { answer.targets.append(target.host) }
+            case .pointer, .text, .other: continue
             }
         }
         return answer
     }
+}
 
-    private static func number(in bytes: [UInt8], at position: Int) -> Int {
-        Int(bytes[position]) << 8 | Int(bytes[position + 1])
-    }
-
-    /// Returns a name in the form of `name`, and the position after it; nil if it is malformed.
-    private static func name(
-        in bytes: [UInt8], at start: Int, followsPointers: Bool = true
-    ) -> (text: String, end: Int)? {
-        var (position, labels) = (start, [String]())
-        var end: Int?
-        for _ in 0..<nameStepsMax {
-            guard position < bytes.count else { return nil }
-            let length = Int(bytes[position])
-            if length == 0 {
-                // With a dot inside a label, the lists would judge another name than the server looks up.
-                let isPlain = !labels.contains { $0.utf8.contains(UInt8(ascii: ".")) }
-                let text = isPlain ? HostPattern.canonical(name: labels.joined(separator: ".")) : nil
-                return (text ?? "", end ?? position + 1)
-            } else if length >= 0xc0, followsPointers, position + 1 < bytes.count {
-                end = end ?? position + 2
-                position = number(in: bytes, at: position) & 0x3fff
-            } else {
-                guard length < 64, position + length < bytes.count else { return nil }
-                labels.append(String(decoding: bytes[(position + 1)...(position + length)], as: UTF8.self))
-                position += 1 + length
-            }
-        }
-        return nil
+extension DNSName {
+    /// The name in the form of `DNSQuery.name`.
+    fileprivate var host: String {
+        // With a dot inside a label, the lists would judge another name than the server looks up.
+        guard !labels.joined().contains(UInt8(ascii: ".")) else { return "" }
+        return HostPattern.canonical(name: String(decoding: Array(labels.joined(separator: ".".utf8)), as: UTF8.self))
+            ?? ""
     }
 }

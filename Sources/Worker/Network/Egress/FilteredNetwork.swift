@@ -1,3 +1,4 @@
+internal import DNS
 internal import Dispatch
 internal import Files
 internal import Glibc
@@ -165,7 +166,7 @@ package final class FilteredNetwork: Sendable {
             do { return try connect(to: host, at: address, port: port) } catch { failure = error }
         }
         // The program's connection to the node has succeeded, so it will not try the other addresses itself.
-        let others = [DNSQuery.Kind.a, .aaaa].flatMap { kind in
+        let others = [DNSMessage.Kind.a, .aaaa].flatMap { kind in
             servers.addresses(of: host.name, kind).filter { $0 != address }.prefix(Self.alternativesMax)
         }
         for other in others {

@@ -1,3 +1,4 @@
+internal import DNS
 internal import Files
 internal import Glibc
 internal import HTTP
@@ -39,7 +40,7 @@ final class NameServers: Sendable {
     }
 
     /// Returns the addresses in a name's records of one type.
-    func addresses(of name: String, _ kind: DNSQuery.Kind) -> [IPAddress] {
+    func addresses(of name: String, _ kind: DNSMessage.Kind) -> [IPAddress] {
         guard let query = DNSQuery(name: name, kind, id: .random(in: 0...UInt16.max)) else { return [] }
         let answer = ask(query, overTCP: false)
         return (answer?.isTruncated == true ? ask(query, overTCP: true) : answer)?.addresses ?? []

@@ -1,6 +1,4 @@
-internal import ClusterModel
 internal import GoFormats
-package import Solver
 
 /// A condition on a node's id or on one of its labels, with the semantics of containerd's filters.
 package struct LabelConstraint: Hashable, Sendable, CustomStringConvertible {
@@ -12,27 +10,30 @@ package struct LabelConstraint: Hashable, Sendable, CustomStringConvertible {
         case matches = "~="
     }
 
+    /// An unknown field, or an invalid regular expression.
+    package struct Invalid: Error {
+        package let message: String
+    }
+
     private static let labelPrefix = "labels."
 
     /// `id`, or `labels.` followed by a label's key.
     package let field: String
-    package let comparison: Operator
+    package private(set) var comparison: Operator
     package let value: String
     /// Patterns come from clients, so matching has to take linear time.
     private let regex: GoRegexp?
 
     /// Creates a condition on a field.
-    ///
-    /// - Throws: `VertexFailure` for an unknown field or an invalid regular expression.
-    package init(field: String, _ comparison: Operator, _ value: String = "") throws(VertexFailure) {
+    package init(field: String, _ comparison: Operator, _ value: String = "") throws(Invalid) {
         guard field == "id" || field.hasPrefix(Self.labelPrefix) else {
-            throw VertexFailure("invalid worker constraint: unknown field \"\(field)\"; use id or labels.KEY")
+            throw Invalid(message: "invalid worker constraint: unknown field \"\(field)\"; use id or labels.KEY")
         }
         self.field = field
         self.comparison = comparison
         self.value = value
         do { regex = comparison == .matches ? try GoRegexp(value) : nil } catch {
-            throw VertexFailure("invalid worker constraint on \(field): \(error)")
+            throw Invalid(message: "invalid worker constraint on \(field): \(error)")
         }
     }
 
@@ -52,14 +53,14 @@ package struct LabelConstraint: Hashable, Sendable, CustomStringConvertible {
 
     private var subject: String { key.map { "label \($0)" } ?? "id" }
 
-    private func value(at node: NodeInfo) -> String? {
-        guard let key else { return "\(node.peer)" }
-        return node.label(key)
+    private func value(at peer: PeerID, _ label: (String) -> String?) -> String? {
+        guard let key else { return "\(peer)" }
+        return label(key)
     }
 
     /// A missing label counts as empty for `!=` and `~=`.
-    func isSatisfied(by node: NodeInfo) -> Bool {
-        let actual = value(at: node)
+    package func isSatisfied(by peer: PeerID, labels: (String) -> String?) -> Bool {
+        let actual = value(at: peer, labels)
         return switch comparison {
         case .exists: actual != nil
         case .equals: actual == value
@@ -69,9 +70,19 @@ package struct LabelConstraint: Hashable, Sendable, CustomStringConvertible {
     }
 
     /// Describes what the node has in place of the required value.
-    func mismatch(at node: NodeInfo) -> String {
-        value(at: node).map { "has \(subject)=\($0)" } ?? "has no \(subject)"
+    package func mismatch(at peer: PeerID, labels: (String) -> String?) -> String {
+        value(at: peer, labels).map { "has \(subject)=\($0)" } ?? "has no \(subject)"
     }
+
+    /// The opposite of a condition with `==`.
+    package var negated: LabelConstraint {
+        var opposite: LabelConstraint = self
+        opposite.comparison = .differs
+        return opposite
+    }
+
+    /// The form that `init(flag:)` parses.
+    package var flag: String { (key ?? field) + (comparison == .equals ? "=" : comparison.rawValue) + value }
 
     package var description: String { subject + (comparison == .equals ? "=" : comparison.rawValue) + value }
 

@@ -9,46 +9,52 @@ package struct DNSName: Hashable, Sendable {
 
     package init(_ labels: [String]) { self.init(labels: labels.map { Array($0.utf8) }) }
 
-    init(labels: [[UInt8]]) {
+    package init(labels: [[UInt8]]) {
         self.labels = labels.map { label in
             label.map { (UInt8(ascii: "A")...UInt8(ascii: "Z")).contains($0) ? $0 | 0x20 : $0 }
         }
     }
 
-    fileprivate var encoded: [UInt8] { labels.flatMap { [UInt8($0.count)] + $0 } + [0] }
+    package var encoded: [UInt8] { labels.flatMap { [UInt8($0.count)] + $0 } + [0] }
 }
 
-/// The subset of a DNS message that service discovery uses: PTR, SRV, TXT and addresses (RFC 1035, RFC 2782, RFC 3596).
+/// The subset of a DNS message that service discovery and egress lists use: PTR, CNAME, SRV, TXT and addresses (RFC 1035, RFC 2782, RFC 3596).
 package struct DNSMessage: Hashable, Sendable {
     /// The maximum size of a multicast DNS message (RFC 6762, section 17).
     package static let bytesMax = 9_000
     /// A message with more questions and records is refused; no PeerBuild node sends one.
-    static let entriesMax = 128
+    package static let entriesMax = 128
 
-    enum Kind: UInt16 {
-        case a = 1, ptr = 12, txt = 16, aaaa = 28, srv = 33
+    package enum Kind: UInt16, Sendable {
+        case a = 1, cname = 5, ptr = 12, txt = 16, aaaa = 28, srv = 33
     }
 
     /// The class IN.
     ///
     /// In records, the top bit of the class is the cache-flush bit.
-    private static let internetClass: UInt16 = 1
+    package static let internetClass: UInt16 = 1
     private static let flushBit: UInt16 = 0x8000
 
     package struct Question: Hashable, Sendable {
         package var name: DNSName
-        var kind: UInt16
+        package var kind: UInt16
+
+        package init(name: DNSName, kind: UInt16) {
+            self.name = name
+            self.kind = kind
+        }
     }
 
     package struct Record: Hashable, Sendable {
         package enum Content: Hashable, Sendable {
             case pointer(DNSName)
+            case alias(DNSName)
             case service(target: DNSName, port: UInt16)
             /// 4 or 16 bytes.
             case address([UInt8])
             /// The raw character strings.
             case text([UInt8])
-            /// A type or class that discovery does not use.
+            /// A type or class that is not listed.
             case other
         }
 
@@ -57,7 +63,14 @@ package struct DNSMessage: Hashable, Sendable {
         package var lifetime: UInt32
         package var content: Content
         /// The cache-flush bit: the record replaces all others of its name and type.
-        package var isUnique = false
+        package var isUnique: Bool
+
+        package init(name: DNSName, lifetime: UInt32, content: Content, isUnique: Bool = false) {
+            self.name = name
+            self.lifetime = lifetime
+            self.content = content
+            self.isUnique = isUnique
+        }
     }
 
     package var isResponse: Bool
@@ -86,7 +99,7 @@ package struct DNSMessage: Hashable, Sendable {
     }
 
     /// Reads labels and follows compression pointers, each of which must lead further back (RFC 1035, 4.1.4).
-    private static func name(_ reader: inout ByteReader, in message: [UInt8]) throws(CodecError) -> DNSName {
+    package static func name(_ reader: inout ByteReader, in message: [UInt8]) throws(CodecError) -> DNSName {
         var labels: [[UInt8]] = []
         var length = 1
         var afterName: ByteReader?
@@ -113,7 +126,7 @@ package struct DNSMessage: Hashable, Sendable {
         }
     }
 
-    private static func record(_ reader: inout ByteReader, in message: [UInt8]) throws(CodecError) -> Record {
+    package static func record(_ reader: inout ByteReader, in message: [UInt8]) throws(CodecError) -> Record {
         let name = try name(&reader, in: message)
         let kind = Kind(rawValue: try reader.read())
         let group: UInt16 = try reader.read()
@@ -125,6 +138,7 @@ package struct DNSMessage: Hashable, Sendable {
         case .a: content = .address(try reader.read(count: 4))
         case .aaaa: content = .address(try reader.read(count: 16))
         case .ptr: content = .pointer(try Self.name(&reader, in: message))
+        case .cname: content = .alias(try Self.name(&reader, in: message))
         case .srv:
             // Skip the priority and the weight.
             _ = try reader.read(UInt32.self)
@@ -158,8 +172,9 @@ package struct DNSMessage: Hashable, Sendable {
             writer.append(record.lifetime)
             let data: [UInt8] =
                 switch record.content {
-                case .pointer(let name): name.encoded
-                case .service(let target, let port): [0, 0, 0, 0] + port.bigEndianBytes + target.encoded
+                case .pointer(let name), .alias(let name): name.encoded
+                case .service(let target, let port):
+                    [0, 0, 0, 0, UInt8(port >> 8), UInt8(port & 0xFF)] + target.encoded
                 case .address(let bytes), .text(let bytes): bytes
                 case .other: []
                 }
@@ -174,6 +189,7 @@ extension DNSMessage.Record.Content {
     fileprivate var kind: UInt16 {
         switch self {
         case .pointer: DNSMessage.Kind.ptr.rawValue
+        case .alias: DNSMessage.Kind.cname.rawValue
         case .service: DNSMessage.Kind.srv.rawValue
         case .address(let bytes): bytes.count == 4 ? DNSMessage.Kind.a.rawValue : DNSMessage.Kind.aaaa.rawValue
         case .text: DNSMessage.Kind.txt.rawValue
