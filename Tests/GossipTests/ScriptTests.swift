@@ -36,6 +36,14 @@ struct ScriptTests {
         (259, "143 stall 4 for 338; 450 clone 6 for 1"), (688, "288 split 1 for 78; 291 clone 1 for 1"),
         (552, "352 split 1,2 for 83; 373 split 1,2,3 for 33; 585 clone 3 for 1"),
         (98, "43 split 0,1 for 45; 61 clone 3 for 1"),
+        // After a partition, an old claim that a paused process had gone silent arrived just before its verdict.
+        (3_582, "109 loss 27 2 for 79; 157 stall 5 for 100; 176 split 1,2,3 for 59"),
+        // A node reclaimed its identity during a partition, and the others asked its clone for its state.
+        (
+            4_844,
+            "64 leave 1; 71 stall 3 host for 185; 226 crash 4 for 12 snapshot; 274 split 2,4 for 58; 287 clone 2 for 1"
+        ),
+        (4_887, "263 stall 3 for 88; 313 stall 5 host for 62; 339 clone 5; 371 split 1,3,4,7 for 56"),
         // A recently started node yielded to its clone.
         (235, "0 clone 6 for 1"),
         // A member without UDP could not refute a suspicion, and died with the first lost TCP probe.
@@ -236,7 +244,9 @@ struct CheckerTests {
 
     @Test(arguments: [
         ("0 stall 2 for 10", true), ("0 split 0,1 for 10", true), ("0 stall 1 for 280", true),
-        ("0 loss 40 1 for 10", true),
+        ("0 loss 40 1 for 10", true), ("0 loss 20 1 for 10; 0 blocked 1 for 10", true),
+        ("0 loss 40 1 for 10; 0 stall 2 for 10", true), ("0 loss 21 1 for 10; 0 stall 1 for 10", false),
+        ("0 loss 21 1 for 10; 0 blocked 1 for 10", false),
         ("0 split 0 for 10", false), ("0 stall 1 host for 10", false), ("0 stall 1 for 300", false),
         ("0 crash 1 for 10", false), ("0 loss 45 1 for 10", false), ("0 oneway 0 1 for 10", false),
     ])

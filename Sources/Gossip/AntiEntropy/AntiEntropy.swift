@@ -106,7 +106,8 @@ struct AntiEntropy: Sendable {
     /// Exchanges states with the sender of a datagram, which need not be a member.
     mutating func fullRepair(with origin: Origin, at now: MonotonicInstant, as local: inout LocalNode) {
         local.outbox.counters.antiEntropy.byStream += 1
-        let address = local.table[origin.id]?.address ?? origin.source
+        // The address of an earlier boot may be that of a clone, which knows nothing of this one.
+        let address = (local.table.knows(origin) ? local.table[origin.id]?.address : nil) ?? origin.source
         exchange(for: .repair(origin.id), to: address, expecting: origin.id, at: now, as: &local)
     }
 

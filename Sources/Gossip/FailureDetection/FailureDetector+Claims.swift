@@ -153,7 +153,7 @@ extension FailureDetector {
         else { return }
         local.outbox.send([.claim(claim)], to: entry.address)
         prober.start(of: claim.subject, for: .challenge, at: now, as: &local)
-        if isVerdict { prober.expect(claim, on: claim.subject) }
+        if isVerdict { prober.expect(claim, on: entry, as: &local) }
     }
 
     /// Applies a public suspicion.
@@ -169,7 +169,7 @@ extension FailureDetector {
             let wasPublic = known.isPublic
             known.becomePublic(at: now)
             known.confirm(by: claim.accuser, evidence: claim.evidence)
-            if known.accusers.first == claim.accuser { known.evidence = claim.evidence }
+            if known.accusers.first == claim.accuser { known.replaceEvidence(by: claim.evidence, at: now) }
             setSuspicion(known, of: claim.subject, as: &local)
             local.outbox.gossip(.claim(claim), as: .suspect(claim.subject), at: now)
             if !wasPublic { becameSuspect(entry, evidence: claim.evidence, at: now, as: &local) }

@@ -78,10 +78,14 @@ struct Prober: Sendable {
         if purpose == .confirmation || purpose == .final { connect(probe, entry, as: &local) }
     }
 
-    /// Attaches a peer's verdict to the running probe of `subject`; it is accepted if the probe fails.
-    mutating func expect(_ verdict: MemberClaim, on subject: PeerID) {
-        guard let index = probes.firstIndex(where: { $0.subject == subject && $0.purpose != .scheduled }) else {
+    /// Attaches a peer's verdict to the running probe of a member; it is accepted if the probe fails.
+    mutating func expect(_ verdict: MemberClaim, on entry: MemberTable.Entry, as local: inout LocalNode) {
+        guard let index = probes.firstIndex(where: { $0.subject == entry.member.id && $0.purpose != .scheduled }) else {
             return
+        }
+        // Otherwise one lost SYN would get a stalled member declared dead.
+        if probes[index].verdict == nil, probes[index].purpose == .challenge, probes[index].stage == .direct {
+            connect(probes[index], entry, as: &local)
         }
         probes[index].verdict = verdict
     }

@@ -77,6 +77,15 @@ struct Suspicion: Hashable, Sendable {
         finalProbeEndsAt = nil
     }
 
+    /// Takes over what the first accuser has found since.
+    ///
+    /// Its claim that a stalled member has gone silent may be stale, and arrive just before its verdict when a partition
+    /// heals. So that verdict is not expected until the claim has been public for a while.
+    mutating func replaceEvidence(by seen: Evidence, at now: MonotonicInstant) {
+        if evidence == .accepted, seen != .accepted { publicSince = now }
+        evidence = seen
+    }
+
     var isPublic: Bool { publicSince != nil }
 
     /// Marks the suspicion as broadcast.

@@ -6,6 +6,9 @@ internal import Gossip
 /// An observer that could reach a member may only declare it dead after a recent fault of either host, of the path
 /// between them, or a loss of over 40 % of all datagrams. A stopped process whose kernel still answers must survive 30
 /// periods, and a member whose datagrams are blocked must survive indefinitely.
+///
+/// Those two show their life only to TCP probes, so for them the bound is a loss of 20 %. No detector could do without a
+/// bound: if all probes of one suspicion are lost, the observers see exactly what they see after a crash of the host.
 struct FalseDeathChecker: Sendable {
     private let script: FaultScript
     private let period: Duration
@@ -16,6 +19,7 @@ struct FalseDeathChecker: Sendable {
     private static let after = 200
     private static let stallTenthsMax = 290
     private static let lossPercentMax = 40
+    private static let lossPercentMaxWithoutDatagrams: Int = 20
 
     init(_ script: FaultScript, period: Duration) {
         self.script = script
@@ -32,7 +36,10 @@ struct FalseDeathChecker: Sendable {
             /// The faults of a node also apply to its clones.
             func of(_ index: Int) -> Int { cluster.nodes[index].identity }
             let loss = causes.reduce(0) { $0 + $1.fault.lossPercent }
-            guard loss <= Self.lossPercentMax,
+            let needsTCP: Bool = causes.contains {
+                $0.fault.stopsDatagrams(between: of(death.observer), of(death.subject))
+            }
+            guard loss <= (needsTCP ? Self.lossPercentMaxWithoutDatagrams : Self.lossPercentMax),
                 !causes.contains(where: { Self.explains($0, of(death.observer), of(death.subject)) }),
                 stalls(of: death.subject, until: tenths) < Self.stallTenthsMax
             else { return nil }
@@ -62,6 +69,14 @@ struct FalseDeathChecker: Sendable {
 }
 
 extension FaultScript.Fault {
+    fileprivate func stopsDatagrams(between observer: Int, _ subject: Int) -> Bool {
+        switch self {
+        case .stall(let node, _): node == subject
+        case .blocked(let node): node == subject || node == observer
+        default: false
+        }
+    }
+
     fileprivate var lossPercent: Int {
         switch self {
         case .loss(let percent, _), .corruption(let percent), .late(let percent): percent

@@ -15,7 +15,7 @@ package enum GoldenTraces {
         "scenario 2": 0xB9A5_1CCB_F8E8_3B0F,
         "script 3": 0xDAEB_9D0F_6083_5866,
         "rotations 3": 0x7FD2_C20A_4650_B460,
-        "script 4": 0x8249_FE73_68A4_0983,
+        "script 4": 0x207B_DA97_897F_3E0F,
         "cachemap 5": 0x6227_BBCB_8574_FA4A,
     ]
 
