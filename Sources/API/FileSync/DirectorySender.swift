@@ -3,6 +3,7 @@ internal import Files
 internal import Foundation
 internal import Glibc
 internal import OCI
+internal import PathPatterns
 package import Protos
 internal import Synchronization
 internal import Tasks
@@ -92,7 +93,11 @@ package struct DirectorySender: Sendable {
         _ requests: RequestQueue, send: (Packet) async throws -> Void, progress: (Int64) -> Void
     ) async throws {
         let handle = try DirectoryHandle.openRoot(root)
-        let filter = try PathFilter(includes: includes, excludes: excludes, follow: followPaths, root: handle)
+        var included: [String] = includes
+        // Followed paths are included together with every symbolic link on their way and its target.
+        if !followPaths.isEmpty { included += try SymlinkFollower.resolve(followPaths, below: handle) }
+        // A pattern that is the root itself includes everything.
+        let filter: CopyFilter? = try CopyFilter(includes: included.contains(".") ? [] : included, excludes: excludes)
         var list = EntryList(walk: try TreeWalk(root: handle, filter: filter, resetsOwner: resetsOwner), times: times)
         if case .listed(let cacheDirectory) = digests {
             let patterns = [includes, excludes, followPaths]

@@ -19,7 +19,8 @@ struct TreeWalk {
     }
 
     private let root: DirectoryHandle
-    private let filter: PathFilter
+    /// Nil allows everything.
+    private let filter: CopyFilter?
     private let resetsOwner: Bool
     private var frames: [Frame] = []
     private var ready: ArraySlice<Fsutil_Types_Stat> = []
@@ -27,7 +28,7 @@ struct TreeWalk {
     /// The first path seen for each inode with several hard links.
     private var linked: [InodeID: String] = [:]
 
-    init(root: DirectoryHandle, filter: PathFilter, resetsOwner: Bool) throws {
+    init(root: DirectoryHandle, filter: CopyFilter?, resetsOwner: Bool) throws {
         self.root = root
         self.filter = filter
         self.resetsOwner = resetsOwner
@@ -55,9 +56,9 @@ struct TreeWalk {
             directory = reopened
         }
         let path = SyncPath.join(parent, name)
-        let isAllowed = filter.allows(path)
+        let isAllowed = filter?.selects(path) ?? true
         guard let found = try directory.stat(name) else { return }
-        let descends = found.isDirectory && filter.mayAllowBelow(path)
+        let descends = found.isDirectory && (filter?.entersDirectory(path) ?? true)
         guard isAllowed || descends else { return }
         guard let entry = try describe(name, path, found, isAllowed: isAllowed) else { return }
         if isAllowed {
@@ -87,11 +88,11 @@ struct TreeWalk {
     /// Returns the names in reverse byte order.
     ///
     /// A name that is not UTF-8 is an error only if it would be sent.
-    private static func sortedNames(_ directory: DirectoryHandle, filter: PathFilter) throws -> [String] {
+    private static func sortedNames(_ directory: DirectoryHandle, filter: CopyFilter?) throws -> [String] {
         let names = try directory.names().compactMap { bytes throws -> String? in
             if let name = String(validating: bytes, as: UTF8.self) { return name }
             let shown = SyncPath.join(directory.path, String(decoding: bytes, as: UTF8.self))
-            if filter.allows(shown) { throw FileSyncError.nameNotUTF8(shown) }
+            if filter?.selects(shown) ?? true { throw FileSyncError.nameNotUTF8(shown) }
             return nil
         }
         return names.sorted { $1.utf8.lexicographicallyPrecedes($0.utf8) }
@@ -137,35 +138,5 @@ struct InodeID: Hashable {
     init(_ file: Glibc.stat) {
         device = UInt64(file.st_dev)
         number = UInt64(file.st_ino)
-    }
-}
-
-/// Selects the entries to send by include and exclude patterns.
-///
-/// Followed links add includes.
-struct PathFilter: Sendable {
-    /// Nil includes everything.
-    private let includes: PatternMatcher?
-    private let excludes: PatternMatcher?
-
-    /// Paths in `follow` are included together with every symbolic link on their way and its target.
-    init(includes: [String], excludes: [String], follow: [String], root: DirectoryHandle) throws {
-        var patterns = includes
-        if !follow.isEmpty { patterns += try SymlinkFollower.resolve(follow, below: root) }
-        // A pattern that is the root itself includes everything.
-        let isAll = patterns.isEmpty || patterns.contains(".")
-        self.includes = isAll ? nil : try PatternMatcher(patterns)
-        self.excludes = excludes.isEmpty ? nil : try PatternMatcher(excludes: excludes)
-    }
-
-    func allows(_ path: String) -> Bool {
-        (includes?.matches(path) ?? true) && !(excludes?.matches(path) ?? false)
-    }
-
-    /// Whether anything below the directory `path` may be allowed.
-    func mayAllowBelow(_ path: String) -> Bool {
-        if let includes, !includes.matches(path), !includes.mayMatchBelow(path) { return false }
-        if let excludes, excludes.matches(path), !excludes.mayNegateBelow(path) { return false }
-        return true
     }
 }
