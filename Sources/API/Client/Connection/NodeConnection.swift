@@ -142,13 +142,7 @@ extension NodeConnection.TLS {
             Self.last.withLock { $0 = (contents, context) }
             return context
         } catch {
-            let option =
-                switch error.part {
-                case .authority: "--tlscacert"
-                case .certificate: "--tlscert"
-                case .key: "--tlskey"
-                }
-            throw CallError("\(option) '\(error.path)': \(error.reason)")
+            throw CallError("\(error.part.rawValue) '\(error.path)': \(error.reason)")
         }
     }
 }

@@ -20,13 +20,7 @@ package struct APITLS: Sendable, Hashable {
         do throws(TLSContext.FileError) {
             return try TLSContext.server(.init(authority: authority, certificate: certificate, key: key))
         } catch {
-            let option =
-                switch error.part {
-                case .authority: "--tlscacert"
-                case .certificate: "--tlscert"
-                case .key: "--tlskey"
-                }
-            throw .unreadableTLSFile(option: option, path: error.path, reason: error.reason)
+            throw .unreadableTLSFile(option: error.part.rawValue, path: error.path, reason: error.reason)
         }
     }
 }

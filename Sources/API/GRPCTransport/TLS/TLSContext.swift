@@ -24,10 +24,11 @@ package final class TLSContext: @unchecked Sendable {
 
     /// Identifies a file that cannot be used.
     package struct FileError: Error, Hashable, Sendable {
+        /// The role of a file, with the flag that names it as the raw value.
         package enum Part: String, Sendable {
-            case authority
-            case certificate
-            case key
+            case authority = "--tlscacert"
+            case certificate = "--tlscert"
+            case key = "--tlskey"
         }
 
         package let part: Part
