@@ -118,8 +118,8 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         let viewer = try context.viewer
         let history = VisibleHistory(history, to: viewer)
         // Recorded first, because the call takes effect even if its client does not wait for the result.
-        authorizer.audit(
-            "cancelling", context.descriptor.fullyQualifiedMethod, by: try context.client, from: context.remotePeer,
+        try authorizer.audit(
+            "cancelling", in: context,
             target: ClientIdentity.escaped(String(request.ref.prefix(HistoryEntry.referenceBytesMax))))
         return try await cancelledByClient(context, shutdown) {
             var state = AttachState(wasRunning: false)
@@ -182,17 +182,13 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         let saved = await images?.images(below: .root) ?? []
         if !request.dryRun {
             // The interceptor's entries name only the method.
-            authorizer.audit(
-                "revoking", context.descriptor.fullyQualifiedMethod, by: try context.client, from: context.remotePeer,
-                target: selection.auditText)
+            try authorizer.audit("revoking", in: context, target: selection.auditText)
             (generation, failure) = await backend.revoke(selection)
         }
         let query = RevocationQuery(history: history, revocation: ResultRevocation(selection, generation: generation))
         let removed = request.dryRun ? [] : query.affected(among: await images?.images(below: .root) ?? [])
         for image in removed {
-            authorizer.audit(
-                "removing", context.descriptor.fullyQualifiedMethod, by: try context.client, from: context.remotePeer,
-                target: image.auditText)
+            try authorizer.audit("removing", in: context, target: image.auditText)
         }
         if !removed.isEmpty { try await images?.remove(removed) }
         if let failure {

@@ -128,9 +128,8 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
                     message: "\"\(ClientIdentity.escaped(request.name))\" would revoke your own identity; use a "
                         + "narrower name, another administrator's certificate or a node's Unix socket")
             }
-            authorizer.audit(
-                request.undo ? "restoring" : "revoking", context.descriptor.fullyQualifiedMethod, by: caller,
-                from: context.remotePeer, target: ClientIdentity.escaped(request.name))
+            try authorizer.audit(
+                request.undo ? "restoring" : "revoking", in: context, target: ClientIdentity.escaped(request.name))
             response.unconfirmedNodes = try await Self.failing(with: .failedPrecondition) {
                 try await cluster.setRevoked(request.name, !request.undo)
             }
@@ -149,9 +148,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         }
         let purpose: AccessToken.Purpose = request.dashboard ? .dashboard : .pull
         let text = try await Self.failing(with: .internalError) { try cluster.signToken(token, for: purpose) }
-        authorizer.audit(
-            "succeeded", context.descriptor.fullyQualifiedMethod, by: client, from: context.remotePeer,
-            target: "\(purpose.rawValue):\(scope)")
+        try authorizer.audit("succeeded", in: context, target: "\(purpose.rawValue):\(scope)")
         let dashboardURL = request.dashboard ? await cluster.dashboardURL(isClientRemote: context.isRemote) : nil
         return .with {
             $0.token = text

@@ -130,8 +130,8 @@ struct ImagesService: Peerbuild_V1_Images.SimpleServiceProtocol {
     private func audit(
         _ outcome: String, _ image: SavedImage, to destination: Reference? = nil, _ context: ServerContext
     ) throws {
-        authorizer.audit(
-            outcome, context.descriptor.fullyQualifiedMethod, by: try context.client, from: context.remotePeer,
+        try authorizer.audit(
+            outcome, in: context,
             target: image.auditText + (destination.map { ">" + ClientIdentity.escaped($0.description) } ?? ""))
     }
 

@@ -73,6 +73,12 @@ struct ClientAuthorizer: Sendable {
                 "outcome": .string(outcome), "scope": .string(identity.scope.description),
             ])
     }
+
+    /// Writes an audit record with the method, the client and the address of a call.
+    func audit(_ outcome: String, in context: ServerContext, target: String) throws {
+        let client: ClientIdentity = try context.client
+        audit(outcome, context.descriptor.fullyQualifiedMethod, by: client, from: context.remotePeer, target: target)
+    }
 }
 
 /// Authorizes each call on one listener, before any other interceptor or handler sees it.
