@@ -1,6 +1,6 @@
 internal import Client
-internal import Foundation
 internal import Protos
+internal import Tasks
 
 /// Prints a build's progress as it arrives, and redraws it ten times per second.
 actor ProgressDisplay {
@@ -24,17 +24,15 @@ actor ProgressDisplay {
     ///
     /// Later updates are ignored.
     func finish() {
-        write(printer.end(at: Self.now()))
+        write(printer.end(at: UnixTime.now()))
         printer = QuietProgress()
     }
 
     /// Redraws until its task is cancelled.
     func draw() async {
         while !Task.isCancelled {
-            write(printer.tick(at: Self.now()))
+            write(printer.tick(at: UnixTime.now()))
             try? await Task.sleep(for: .milliseconds(Self.redrawMilliseconds))
         }
     }
-
-    private static func now() -> Int64 { Int64(Date().timeIntervalSince1970 * 1e9) }
 }

@@ -1,5 +1,6 @@
 internal import Client
 internal import ControlAPI
+internal import Files
 internal import Foundation
 internal import Interfaces
 internal import Rootless
@@ -58,10 +59,7 @@ struct ProxyBuilder: Sendable {
     static func isProxy(_ address: String) -> Bool { address.contains(/^unix:.*\/peerbuild\/connect\/[^\/]+\.sock$/) }
 
     /// Identifies the socket at the path; nil if there is none.
-    var inode: ino_t? {
-        var status = stat()
-        return lstat(path, &status) == 0 ? status.st_ino : nil
-    }
+    var inode: ino_t? { stat.of(path)?.st_ino }
 
     /// Takes the path over from any earlier proxy, and returns the descriptor and the `inode` of the new socket.
     func listen() throws -> (descriptor: Int32, inode: ino_t?) {

@@ -167,11 +167,8 @@ final class ActiveBuild: Sendable {
     ///
     /// For a whole build the backend does that.
     func releaseContainers() async {
-        let containers = state.withLock { state in
-            defer { state.containers = [:] }
-            return Array(state.containers.values)
-        }
-        for container in containers { try? await container.release() }
+        let containers: [String: any BuildContainer] = state.withLock { exchange(&$0.containers, with: [:]) }
+        for container in containers.values { try? await container.release() }
     }
 
     /// Unregisters a container and returns it.
@@ -185,12 +182,7 @@ final class ActiveBuild: Sendable {
     ///
     /// A second call is an error.
     func returnResult(_ result: Result<BuildResult, any Error>) throws(RPCError) {
-        let isFirst =
-            switch result {
-            case .success(let result): returned.fulfil(result)
-            case .failure(let error): returned.fail(error)
-            }
-        guard isFirst else {
+        guard returned.settle(result) else {
             throw RPCError(code: .failedPrecondition, message: "build \(reference) has already returned a result")
         }
     }

@@ -105,14 +105,9 @@ struct ProcessStream: Sendable {
         func pass() async throws { try await starting.withLock(\.self)?.value }
     }
 
-    private let build: ActiveBuild
-    private let writer: RPCWriter<Message>
+    let build: ActiveBuild
+    let writer: RPCWriter<Message>
     private let gate = StartGate()
-
-    init(build: ActiveBuild, writer: RPCWriter<Message>) {
-        self.build = build
-        self.writer = writer
-    }
 
     /// Serves until the client has closed its stream and its processes have ended.
     func run(_ messages: some AsyncSequence<Message, any Error> & Sendable) async throws {

@@ -1,6 +1,5 @@
 internal import FoundationEssentials
 internal import GRPCCore
-internal import GRPCProtobuf
 internal import Interfaces
 internal import Protos
 internal import SwiftProtobuf
@@ -52,19 +51,13 @@ final class SSHAgentConnection: ByteDuplex {
     }
 
     private func forward(agent id: String, on session: TunneledSession) async throws {
-        typealias Message = Moby_Sshforward_V1_BytesMessage
-        let request = StreamingClientRequest<Message>(
-            metadata: ["buildkit.ssh.id": .string(id.isEmpty ? "default" : id)]
+        try await Moby_Sshforward_V1_SSH.Client(wrapping: session.client).forwardAgent(
+            metadata: ["buildkit.ssh.id": .string(id.isEmpty ? "default" : id)], options: session.callOptions
         ) { writer in
             while let piece = try await self.outgoing.next() {
                 try await writer.write(.with { $0.data = Data(piece) })
             }
-        }
-        try await session.client.bidirectionalStreaming(
-            request: request, descriptor: Moby_Sshforward_V1_SSH.Method.ForwardAgent.descriptor,
-            serializer: ProtobufSerializer<Message>(), deserializer: ProtobufDeserializer<Message>(),
-            options: session.callOptions
-        ) { response in
+        } onResponse: { response in
             for try await message in response.messages { try await self.incoming.send(Array(message.data)) }
         }
     }
