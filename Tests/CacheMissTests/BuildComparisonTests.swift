@@ -13,7 +13,8 @@ struct BuildComparisonTests {
     ///
     /// A trailing slash marks a directory, and `=NUMBER` sets a file's content.
     private static func listing(
-        _ paths: String, _ selector: ContentSelector = ContentSelector(path: "/"), bytesMax: Int = 1 << 20
+        _ paths: String, _ selector: ContentSelection = ContentSelection(path: "/", followsSymlinks: false),
+        bytesMax: Int = 1 << 20
     ) throws -> ContentListing {
         let entries = paths.split(separator: " ").map { word -> LayerEntry in
             guard !word.hasSuffix("/") else {
@@ -28,7 +29,8 @@ struct BuildComparisonTests {
     }
 
     private static func changes(
-        _ old: String, _ new: String, _ selector: ContentSelector = ContentSelector(path: "/"), bytesMax: Int = 1 << 20
+        _ old: String, _ new: String,
+        _ selector: ContentSelection = ContentSelection(path: "/", followsSymlinks: false), bytesMax: Int = 1 << 20
     ) throws -> String {
         let earlier = try listing(old, selector, bytesMax: bytesMax)
         return try listing(new, selector, bytesMax: bytesMax).changes(since: earlier)
@@ -36,14 +38,19 @@ struct BuildComparisonTests {
     }
 
     @Test func `listings name the files that a step reads, or only the directory if it has too many`() throws {
-        let sources = ContentSelector(path: "/", includePatterns: ["**/*.c"])
+        let sources = ContentSelection(path: "/", followsSymlinks: false, includePatterns: ["**/*.c"])
         let cases: [(String, String)] = [
             (try Self.changes("a d/ d/x=1", "b d/ d/x=2"), "a was removed; b was added; d/x changed"),
             (try Self.changes("a", "a d/ d/x d/y"), "d/ was added"),
             (try Self.changes("a", "a/ a/x"), "a/ became a directory"),
-            (try Self.changes("a=1 d/ d/x=1", "a=2 d/ d/x=2", ContentSelector(path: "/d")), "d/x changed"),
             (
-                try Self.changes("a.c b=1", "a.c b=2 c.c", ContentSelector(path: "*.c", allowsWildcard: true)),
+                try Self.changes("a=1 d/ d/x=1", "a=2 d/ d/x=2", ContentSelection(path: "/d", followsSymlinks: false)),
+                "d/x changed"
+            ),
+            (
+                try Self.changes(
+                    "a.c b=1", "a.c b=2 c.c",
+                    ContentSelection(path: "*.c", allowsWildcards: true, followsSymlinks: false)),
                 "c.c was added"
             ),
             (try Self.changes("a.c b=1", "a.c b=2 d/ d/x.c e/ e/y", sources), "d/x.c was added"),

@@ -6,6 +6,7 @@ import RemoteCache
 import Solver
 import SwiftProtobuf
 import Testing
+import Transfer
 
 /// Compares keys with those that BuildKit's `CacheMap` computed for the same operations (source of August 2026, between
 /// v0.32 and v0.33).

@@ -59,7 +59,8 @@ internal import Transfer
     func `a partial pull transfers only the changed pieces`(holderHasOld: Bool) async throws {
         let versions = try await versions(holderHasOld: holderHasOld)
         let whole = try versions.holder.snapshots.manifest(of: versions.new.layers[0].id)
-        let footprint = try #require(try TreeFootprint(of: [ContentSelector(path: "/d")], in: [whole]))
+        let footprint = try #require(
+            try TreeFootprint(of: [ContentSelection(path: "/d", followsSymlinks: false)], in: [whole]))
         let part = try PartialLayer(of: whole, footprint)
         let tally = PullTally()
         try await versions.puller.puller.pull(

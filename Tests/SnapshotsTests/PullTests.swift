@@ -218,7 +218,7 @@ internal import Transfer
             ln -s ../a/b way; ln -s /way/wanted way2; setfattr -n user.k -v v a/b; touch -d @1000000000 a/b
             """)
         let whole = try holder.snapshots.manifest(of: chain.layers[0].id)
-        let selector = ContentSelector(path: "/way2", followsSymlinks: true)
+        let selector = ContentSelection(path: "/way2", followsSymlinks: true)
         let footprint = try #require(try TreeFootprint(of: [selector], in: [whole]))
         let part = try PartialLayer(of: whole, footprint)
         #expect(!puller.snapshots.contains(part.manifest.id))

@@ -165,7 +165,7 @@ internal import Transfer
         let view = try store.snapshots.view(of: chain, chargedTo: nil)
         defer { view.release() }
         let flat = LayerChain([try store.snapshots.importDirectory(view.path)])
-        let everything = [ContentSelector(path: "/")]
+        let everything = [ContentSelection(path: "/", followsSymlinks: false)]
         #expect(
             try store.snapshots.tree(of: flat).contentDigest(of: everything)
                 == store.snapshots.tree(of: chain).contentDigest(of: everything))

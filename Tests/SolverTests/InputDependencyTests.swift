@@ -3,6 +3,7 @@ import OCI
 import Solver
 import SwiftProtobuf
 import Testing
+import Transfer
 
 @Suite struct InputDependencyTests {
     /// With a key by content, a client that knows the selected files would get the rest of another scope's input.

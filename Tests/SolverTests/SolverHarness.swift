@@ -3,6 +3,7 @@ import ClusterModel
 import LLB
 import OCI
 import Solver
+import Transfer
 
 /// A fake environment for a solver, with records, contents and nodes.
 ///

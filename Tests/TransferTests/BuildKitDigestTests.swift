@@ -14,7 +14,7 @@ internal import Transfer
         LayerEntry(path: Array(path.utf8), mode: 0o755, kind: .directory(isOpaque: false))
     }
 
-    private func digest(_ entries: [LayerEntry], _ selector: ContentSelector) throws -> Digest {
+    private func digest(_ entries: [LayerEntry], _ selector: ContentSelection) throws -> Digest {
         let tree = MergedTree(layers: [try LayerManifest(entries: entries)])
         return try BuildKitDigest(tree, isLocalSource: false) { node, header in
             guard case .file(_, let content) = node.kind else { return Digest.of(header) }
@@ -24,48 +24,65 @@ internal import Transfer
 
     @Test func `a wildcard's digest covers the name of the matched file, but not the pattern`() throws {
         let entries = [directory("d"), file("d/a.c", 1), file("d/b.h", 2)]
-        let plain = try digest(entries, ContentSelector(path: "/d/a.c"))
+        let plain = try digest(entries, ContentSelection(path: "/d/a.c", followsSymlinks: false))
         // The name of the selected file is hashed unless it equals the pattern.
-        #expect(try digest(entries, ContentSelector(path: "/d/*.c", allowsWildcard: true)) != plain)
         #expect(
-            try digest(entries, ContentSelector(path: "/d/*.c", allowsWildcard: true))
-                == digest([directory("d"), file("d/a.c", 1)], ContentSelector(path: "/d/*", allowsWildcard: true)))
+            try digest(entries, ContentSelection(path: "/d/*.c", allowsWildcards: true, followsSymlinks: false))
+                != plain)
+        #expect(
+            try digest(entries, ContentSelection(path: "/d/*.c", allowsWildcards: true, followsSymlinks: false))
+                == digest(
+                    [directory("d"), file("d/a.c", 1)],
+                    ContentSelection(path: "/d/*", allowsWildcards: true, followsSymlinks: false)))
     }
 
     @Test func `excluded files do not affect the digest`() throws {
         let one = [directory("d"), file("d/a", 1), file("d/b", 2)]
         let two = [directory("d"), file("d/a", 1), file("d/b", 3)]
-        let selector = ContentSelector(path: "/d", excludePatterns: ["b"])
+        let selector = ContentSelection(path: "/d", followsSymlinks: false, excludePatterns: ["b"])
         #expect(try digest(one, selector) == digest(two, selector))
-        #expect(try digest(one, ContentSelector(path: "/d")) != digest(two, ContentSelector(path: "/d")))
+        #expect(
+            try digest(one, ContentSelection(path: "/d", followsSymlinks: false))
+                != digest(two, ContentSelection(path: "/d", followsSymlinks: false)))
     }
 
     @Test func `the mode affects the digest, and a missing path is an error`() throws {
-        let selector = ContentSelector(path: "a")
+        let selector = ContentSelection(path: "a", followsSymlinks: false)
         #expect(try digest([file("a", 1)], selector) != digest([file("a", 1, mode: 0o755)], selector))
-        #expect(throws: TreeError.notFound("/b")) { try digest([file("a", 1)], ContentSelector(path: "b")) }
+        #expect(throws: TreeError.notFound("/b")) {
+            try digest([file("a", 1)], ContentSelection(path: "b", followsSymlinks: false))
+        }
     }
 
     private static let texts = ["a.txt": "hello\n", "dir/b.txt": "two\n", "dir/sub/c.txt": "three\n"]
 
-    private static let known: [(selector: ContentSelector, digest: String)] = [
-        (ContentSelector(path: "/"), "5df1bfeef6d3e76bb99e05a284bf39b6e10ab610724bdc83cd5a45a6db264c17"),
-        (ContentSelector(path: "/dir"), "7025ee1f5d2ce3731ccbc1a1be88ff17dee9cb3bfdf9548fba4f3bc07df29fc2"),
-        (ContentSelector(path: "/a.txt"), "09eefdc91e8894bc767daae7daa5a4e8cbf396610f10ae20604d9086c76d4a93"),
+    private static let known: [(selector: ContentSelection, digest: String)] = [
         (
-            ContentSelector(path: "/*.txt", allowsWildcard: true, followsSymlinks: true),
+            ContentSelection(path: "/", followsSymlinks: false),
+            "5df1bfeef6d3e76bb99e05a284bf39b6e10ab610724bdc83cd5a45a6db264c17"
+        ),
+        (
+            ContentSelection(path: "/dir", followsSymlinks: false),
+            "7025ee1f5d2ce3731ccbc1a1be88ff17dee9cb3bfdf9548fba4f3bc07df29fc2"
+        ),
+        (
+            ContentSelection(path: "/a.txt", followsSymlinks: false),
+            "09eefdc91e8894bc767daae7daa5a4e8cbf396610f10ae20604d9086c76d4a93"
+        ),
+        (
+            ContentSelection(path: "/*.txt", allowsWildcards: true, followsSymlinks: true),
             "5327aa97082cb09c666f18605295403e91a43812c875a76f5853b3436acb04b7"
         ),
         (
-            ContentSelector(path: "/dir/*", allowsWildcard: true, followsSymlinks: true),
+            ContentSelection(path: "/dir/*", allowsWildcards: true, followsSymlinks: true),
             "fa7a1a8dc02fd34c18a743cef7f61fec7515231e170fb62cc6caedf8e63e5a7b"
         ),
         (
-            ContentSelector(path: "/", excludePatterns: ["dir/sub"]),
+            ContentSelection(path: "/", followsSymlinks: false, excludePatterns: ["dir/sub"]),
             "5ac656ba15210f79cdb5d0909724acaa8de5c41fe6ed0ee67f9c0bf5e909c18a"
         ),
         (
-            ContentSelector(path: "/dir", includePatterns: ["sub/*"]),
+            ContentSelection(path: "/dir", followsSymlinks: false, includePatterns: ["sub/*"]),
             "bd0a504fb9c65e6336dbcba027dbfe38294c7a2cc017456763084bbc400340b5"
         ),
     ]

@@ -25,7 +25,7 @@ internal import Transfer
     private func digest(
         _ tree: MergedTree, _ path: String, wildcard: Bool = false, follows: Bool = false
     ) throws -> Digest {
-        try tree.contentDigest(of: [ContentSelector(path: path, allowsWildcard: wildcard, followsSymlinks: follows)])
+        try tree.contentDigest(of: [ContentSelection(path: path, allowsWildcards: wildcard, followsSymlinks: follows)])
     }
 
     @Test func `modes and contents affect the digest, but times do not`() throws {
@@ -43,9 +43,9 @@ internal import Transfer
         let two = try tree([directory("d"), file("d/a", 1), file("x", 2)])
         #expect(try digest(one, "d") == digest(two, "d"))
         #expect(try digest(one, "/") != digest(two, "/"))
-        let excluding = [ContentSelector(path: "/", excludePatterns: ["x"])]
+        let excluding = [ContentSelection(path: "/", followsSymlinks: false, excludePatterns: ["x"])]
         #expect(try one.contentDigest(of: excluding) == two.contentDigest(of: excluding))
-        let including = [ContentSelector(path: "/", includePatterns: ["d/*"])]
+        let including = [ContentSelection(path: "/", followsSymlinks: false, includePatterns: ["d/*"])]
         #expect(try one.contentDigest(of: including) == two.contentDigest(of: including))
         #expect(try one.contentDigest(of: including) != one.contentDigest(of: excluding + including))
     }

@@ -24,7 +24,7 @@ internal import Testing
     }
 
     /// Returns the paths in each partial layer, or nil if the whole tree is needed.
-    private static func parts(_ layers: [[LayerEntry]], _ selector: ContentSelector) throws -> [[String]]? {
+    private static func parts(_ layers: [[LayerEntry]], _ selector: ContentSelection) throws -> [[String]]? {
         let manifests = try layers.map { try LayerManifest(entries: $0) }
         guard let footprint = try TreeFootprint(of: [selector], in: manifests) else { return nil }
         return try manifests.map { try PartialLayer(of: $0, footprint).manifest.entries.map(\.displayPath) }
@@ -37,19 +37,26 @@ internal import Testing
                 Self.file("e/b.txt"),
             ]
         ]
-        let text = ContentSelector(path: "/", excludePatterns: ["**/*.o", "e"])
+        let text = ContentSelection(path: "/", followsSymlinks: false, excludePatterns: ["**/*.o", "e"])
         #expect(try Self.parts(layers, text) == [["/d", "/d/a.txt"]])
-        let objects = ContentSelector(path: "/", includePatterns: ["d/*.o"])
+        let objects = ContentSelection(path: "/", followsSymlinks: false, includePatterns: ["d/*.o"])
         #expect(try Self.parts(layers, objects) == [["/d", "/d/a.o"]])
         // A directory is traversed as long as a pattern can match below it.
-        let deep = ContentSelector(path: "/", includePatterns: ["**/b.txt"])
+        let deep = ContentSelection(path: "/", followsSymlinks: false, includePatterns: ["**/b.txt"])
         #expect(try Self.parts(layers, deep) == [["/d", "/e", "/e/b.txt"]])
-        #expect(try Self.parts(layers, ContentSelector(path: "/")) == nil)
-        #expect(try Self.parts(layers, ContentSelector(path: "/d", excludePatterns: ["*.o"])) == [["/d", "/d/a.txt"]])
-        #expect(try Self.parts(layers, ContentSelector(path: "/d/*.o", allowsWildcard: true)) == [["/d", "/d/a.o"]])
+        #expect(try Self.parts(layers, ContentSelection(path: "/", followsSymlinks: false)) == nil)
+        #expect(
+            try Self.parts(layers, ContentSelection(path: "/d", followsSymlinks: false, excludePatterns: ["*.o"])) == [
+                ["/d", "/d/a.txt"]
+            ])
+        #expect(
+            try Self.parts(layers, ContentSelection(path: "/d/*.o", allowsWildcards: true, followsSymlinks: false)) == [
+                ["/d", "/d/a.o"]
+            ])
         // A directly selected file is copied regardless of the patterns.
         #expect(
-            try Self.parts(layers, ContentSelector(path: "/d/a.o", excludePatterns: ["*.o"])) == [["/d", "/d/a.o"]])
+            try Self.parts(layers, ContentSelection(path: "/d/a.o", followsSymlinks: false, excludePatterns: ["*.o"]))
+                == [["/d", "/d/a.o"]])
     }
 
     @Test func `a deleted file does not reappear in a listed directory`() throws {
@@ -58,9 +65,9 @@ internal import Testing
             [Self.directory("d"), .whiteout(Array("d/gone".utf8)), Self.file("d/new")],
         ]
         for selector in [
-            ContentSelector(path: "/d/[gkn]*", allowsWildcard: true),
-            ContentSelector(path: "/d", excludePatterns: ["other"]),
-            ContentSelector(path: "/", includePatterns: ["*/[gkn]*"]),
+            ContentSelection(path: "/d/[gkn]*", allowsWildcards: true, followsSymlinks: false),
+            ContentSelection(path: "/d", followsSymlinks: false, excludePatterns: ["other"]),
+            ContentSelection(path: "/", followsSymlinks: false, includePatterns: ["*/[gkn]*"]),
         ] {
             // The node may have the complete lower layer.
             #expect(try Self.parts(layers, selector)?[1] == ["/d", "/d/gone", "/d/new"])
@@ -76,9 +83,12 @@ internal import Testing
             ],
             [Self.directory("d"), .whiteout(Array("d/one".utf8)), .whiteout(Array("e".utf8))],
         ]
-        let parts = try Self.parts(layers, ContentSelector(path: "/d/*", allowsWildcard: true))
+        let parts = try Self.parts(
+            layers, ContentSelection(path: "/d/*", allowsWildcards: true, followsSymlinks: false))
         #expect(parts == [["/d", "/d/one", "/d/two"], ["/d", "/d/one", "/e"]])
-        let far = try Self.parts(layers, ContentSelector(path: "/*", allowsWildcard: true, includePatterns: ["two"]))
+        let far = try Self.parts(
+            layers,
+            ContentSelection(path: "/*", allowsWildcards: true, followsSymlinks: false, includePatterns: ["two"]))
         #expect(far?[0].contains("/e/x") == true && far?[1].contains("/e") == true, "\(String(describing: far))")
     }
 
@@ -87,17 +97,23 @@ internal import Testing
         let layers = [
             [Self.directory("d"), Self.file("d/a"), way, Self.directory("e"), Self.file("e/need"), Self.file("e/no")]
         ]
-        let selector = ContentSelector(path: "/d", excludePatterns: ["way"], requiredPaths: ["/d/way/need"])
+        let selector = ContentSelection(
+            path: "/d", followsSymlinks: false, excludePatterns: ["way"], requiredPaths: ["/d/way/need"])
         #expect(try Self.parts(layers, selector) == [["/d", "/d/a", "/d/way", "/e", "/e/need"]])
         // If a required path is missing, the whole tree is fetched and the copy reports the error.
         #expect(throws: TreeError.self) {
-            try Self.parts(layers, ContentSelector(path: "/d", excludePatterns: ["a"], requiredPaths: ["/d/none"]))
+            try Self.parts(
+                layers,
+                ContentSelection(path: "/d", followsSymlinks: false, excludePatterns: ["a"], requiredPaths: ["/d/none"])
+            )
         }
     }
 
     @Test func `directories that a path leaves through dot-dot are included`() throws {
         let layers = [[Self.directory("a1"), Self.file("a1/x"), Self.file("b")]]
-        #expect(try Self.parts(layers, ContentSelector(path: "/a*/../b", allowsWildcard: true)) == [["/a1", "/b"]])
+        #expect(
+            try Self.parts(layers, ContentSelection(path: "/a*/../b", allowsWildcards: true, followsSymlinks: false))
+                == [["/a1", "/b"]])
     }
 
     // MARK: Random trees
@@ -127,8 +143,8 @@ internal import Testing
     }
 
     /// Lists what a copy reads from a tree, including the directories that it traverses.
-    private static func seen(_ tree: MergedTree, _ selector: ContentSelector) throws -> [String] {
-        let isPattern = selector.allowsWildcard && GoPattern.hasWildcards(selector.path)
+    private static func seen(_ tree: MergedTree, _ selector: ContentSelection) throws -> [String] {
+        let isPattern = selector.allowsWildcards && GoPattern.hasWildcards(selector.path)
         let paths =
             isPattern ? try tree.matches(of: selector.path).map(MergedTree.joined) : [Array(selector.path.utf8)]
         let filter = try CopyFilter(includes: selector.includePatterns, excludes: selector.excludePatterns)
@@ -212,15 +228,15 @@ private enum RandomLayer {
         }
     }
 
-    static func selector(_ random: inout SplitMix64) -> ContentSelector {
+    static func selector(_ random: inout SplitMix64) -> ContentSelection {
         func some(_ most: Int) -> [String] {
             (0..<Int.random(in: 0...most, using: &random)).map { _ in patterns.randomElement(using: &random) ?? "a" }
         }
         let required =
             Int.random(in: 0..<6, using: &random) == 0
             ? [["a", "b", "a/b", "d"].randomElement(using: &random) ?? "a"] : []
-        return ContentSelector(
-            path: paths.randomElement(using: &random) ?? "/", allowsWildcard: true,
+        return ContentSelection(
+            path: paths.randomElement(using: &random) ?? "/", allowsWildcards: true,
             followsSymlinks: Bool.random(using: &random), includePatterns: some(2), excludePatterns: some(2),
             requiredPaths: required)
     }

@@ -34,7 +34,8 @@ internal import Transfer
         #expect(table.locations(of: 0).map(\.entry) == [1, 3])
         #expect(table.bytes == 60)
 
-        let footprint = try #require(try TreeFootprint(of: [ContentSelector(path: "/d")], in: [whole]))
+        let footprint = try #require(
+            try TreeFootprint(of: [ContentSelection(path: "/d", followsSymlinks: false)], in: [whole]))
         let part = try PartialLayer(of: whole, footprint)
         let wanted = part.ordinalsOfWhole(Array(ChunkTable(part.manifest).chunks.indices))
         #expect(wanted == [0, 1])

@@ -2,6 +2,7 @@ internal import CacheMap
 internal import ClusterModel
 internal import LLB
 internal import OCI
+internal import Transfer
 
 /// Advances a vertex through its states: keys, cache lookups, content digests and the run.
 extension Solver {

@@ -2,6 +2,7 @@ package import CacheMap
 package import ClusterModel
 package import LLB
 package import OCI
+package import Transfer
 
 /// An input of the solver.
 package enum SolverEvent: Sendable {

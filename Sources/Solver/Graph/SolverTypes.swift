@@ -1,6 +1,7 @@
 package import CacheMap
 package import ClusterModel
 package import OCI
+package import Transfer
 
 /// Identifies a live vertex.
 ///

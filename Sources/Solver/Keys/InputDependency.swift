@@ -1,4 +1,5 @@
 package import LLB
+package import Transfer
 
 /// The way in which a vertex's cache key depends on one of its inputs.
 package enum InputDependency: Hashable, Sendable {
@@ -6,31 +7,6 @@ package enum InputDependency: Hashable, Sendable {
     case definition
     /// On the content that the op reads, regardless of how and when it was produced.
     case content([ContentSelection])
-}
-
-/// A part of a snapshot whose content an op reads.
-package struct ContentSelection: Hashable, Sendable {
-    /// An absolute path in the snapshot, with wildcards if `allowsWildcards`.
-    package var path: String
-    package var allowsWildcards: Bool
-    /// Whether a symbolic link at `path` itself is followed.
-    package var followsSymlinks: Bool
-    package var includePatterns: [String]
-    package var excludePatterns: [String]
-    /// Paths below `path` that must exist; they are not part of any key.
-    package var requiredPaths: [String]
-
-    package init(
-        path: String, allowsWildcards: Bool = false, followsSymlinks: Bool = true, includePatterns: [String] = [],
-        excludePatterns: [String] = [], requiredPaths: [String] = []
-    ) {
-        self.path = path
-        self.allowsWildcards = allowsWildcards
-        self.followsSymlinks = followsSymlinks
-        self.includePatterns = includePatterns
-        self.excludePatterns = excludePatterns
-        self.requiredPaths = requiredPaths
-    }
 }
 
 extension InputDependency {

@@ -23,17 +23,16 @@ package struct BuildKitDigest {
     /// Returns the digest of everything that an operation reads.
     ///
     /// - Throws: `TreeError` for a missing path, and any error from reading a file.
-    package func digest(of selectors: [ContentSelector]) throws -> Digest {
+    package func digest(of selectors: [ContentSelection]) throws -> Digest {
         let digests = try selectors.map { Array(try digest(of: $0).description.utf8) }
         return Digest.of(digests.joined(separator: [0]))
     }
 
-    private func digest(of selector: ContentSelector) throws -> Digest {
-        let hasWildcards = selector.allowsWildcard && GoPattern.hasWildcards(selector.path)
-        guard try hasWildcards || selector.filter() != nil else {
+    private func digest(of selector: ContentSelection) throws -> Digest {
+        guard try selector.isPattern || selector.filter() != nil else {
             return try wholeDigest(of: tree.resolve(selector.path.utf8, followsLast: selector.followsSymlinks).node)
         }
-        var walk = try PatternWalk(self, selector, hasWildcards: hasWildcards)
+        var walk = try PatternWalk(self, selector)
         return try walk.digest(in: tree)
     }
 
@@ -87,7 +86,7 @@ package struct BuildKitDigest {
 /// Digests the entries that patterns select, in the order of BuildKit's keys.
 struct PatternWalk {
     private let digests: BuildKitDigest
-    private let selector: ContentSelector
+    private let selector: ContentSelection
     private let filter: CopyFilter?
     /// The selected path, cleaned: empty for the root, else with a leading `/`.
     private let path: String
@@ -104,15 +103,15 @@ struct PatternWalk {
     /// The last path that the patterns matched, which includes everything below it.
     private var matched: String?
 
-    init(_ digests: BuildKitDigest, _ selector: ContentSelector, hasWildcards: Bool) throws {
+    init(_ digests: BuildKitDigest, _ selector: ContentSelection) throws {
         self.digests = digests
         self.selector = selector
         filter = try selector.filter()
         let components = selector.path.split(separator: "/").map(String.init).filter { $0 != "." }
         path = components.map { "/" + $0 }.joined()
-        let plain = hasWildcards ? components.prefix { !GoPattern.hasWildcards($0) } : components[...]
+        let plain = selector.isPattern ? components.prefix { !GoPattern.hasWildcards($0) } : components[...]
         prefix = plain.map { "/" + $0 }.joined()
-        patterns = hasWildcards ? try components.map { try GoPattern($0) } : nil
+        patterns = selector.isPattern ? try components.map { try GoPattern($0) } : nil
     }
 
     mutating func digest(in tree: MergedTree) throws -> Digest {

@@ -58,7 +58,7 @@ package struct ContentListing: Sendable, Hashable {
     /// Lists breadth-first up to about `bytesMax`.
     ///
     /// Returns nil if a path is missing or the selected paths alone exceed the limit.
-    package init?(of tree: MergedTree, _ selectors: [ContentSelector], bytesMax: Int) {
+    package init?(of tree: MergedTree, _ selectors: [ContentSelection], bytesMax: Int) {
         guard var queue = try? Self.roots(of: tree, selectors) else { return nil }
         var budget = bytesMax - queue.reduce(0) { $0 + $1.name.count + Self.entryBytes }
         guard budget >= 0 else { return nil }
@@ -90,12 +90,12 @@ package struct ContentListing: Sendable, Hashable {
         bytes = writer.bytes
     }
 
-    private static func roots(of tree: MergedTree, _ selectors: [ContentSelector]) throws(TreeError) -> [Visit] {
+    private static func roots(of tree: MergedTree, _ selectors: [ContentSelection]) throws(TreeError) -> [Visit] {
         var roots: [Visit] = []
         for selector in selectors {
             let patterns = try selector.filter()
             let paths =
-                selector.allowsWildcard && GoPattern.hasWildcards(selector.path)
+                selector.isPattern
                 ? try tree.matches(of: selector.path)
                 : [selector.path.split(separator: "/").filter { $0 != "." }.map { Array($0.utf8) }]
             for path in paths.map(MergedTree.joined) {

@@ -9,11 +9,11 @@ extension MergedTree {
     /// selected path itself.
     ///
     /// - Throws: `TreeError`; `.notFound` for a missing path.
-    package func contentDigest(of selectors: [ContentSelector]) throws(TreeError) -> Digest {
+    package func contentDigest(of selectors: [ContentSelection]) throws(TreeError) -> Digest {
         var hasher = DigestHasher()
         for selector in selectors {
             for required in selector.requiredPaths { _ = try resolve(required.utf8, followsLast: true) }
-            if selector.allowsWildcard, GoPattern.hasWildcards(selector.path) {
+            if selector.isPattern {
                 hasher.update([1])
                 for match in try matches(of: selector.path) {
                     let node = try resolve(Self.joined(match), followsLast: selector.followsSymlinks).node
@@ -78,7 +78,7 @@ extension MergedTree {
     /// Digests a selected node.
     ///
     /// Patterns apply only below a directory, so a selected file ignores them.
-    private func digest(of node: Node, _ selector: ContentSelector) throws(TreeError) -> Digest {
+    private func digest(of node: Node, _ selector: ContentSelection) throws(TreeError) -> Digest {
         guard let filter = try selector.filter(), node.isDirectory else { return Self.digest(of: node) }
         return Self.filteredDigest(of: node, at: "", filter) ?? Self.header(of: node).finish()
     }

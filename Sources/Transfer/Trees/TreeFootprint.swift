@@ -17,7 +17,7 @@ package struct TreeFootprint: Sendable {
     ///
     /// Returns nil if the whole tree is needed.
     /// - Throws: `TreeError.notFound` if a selected path does not exist, or another `TreeError`.
-    package init?(of selectors: [ContentSelector], in layers: [LayerManifest]) throws(TreeError) {
+    package init?(of selectors: [ContentSelection], in layers: [LayerManifest]) throws(TreeError) {
         let tree = MergedTree(layers: layers)
         for selector in selectors {
             guard try insert(selector, in: tree, of: layers) else { return nil }
@@ -47,14 +47,13 @@ package struct TreeFootprint: Sendable {
     ///
     /// Returns false if it needs the whole tree.
     private mutating func insert(
-        _ selector: ContentSelector, in tree: MergedTree, of layers: [LayerManifest]
+        _ selector: ContentSelection, in tree: MergedTree, of layers: [LayerManifest]
     ) throws(TreeError) -> Bool {
         var visited: Set<[[UInt8]]>? = []
         defer { for path in visited ?? [] { insert(ancestor: path) } }
         let filter = try selector.filter()
-        let isPattern = selector.allowsWildcard && GoPattern.hasWildcards(selector.path)
         let paths =
-            isPattern
+            selector.isPattern
             ? try tree.matches(of: selector.path, visited: &visited).map(MergedTree.joined)
             : [Array(selector.path.utf8)]
         for required in selector.requiredPaths {

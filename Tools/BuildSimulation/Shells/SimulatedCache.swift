@@ -8,6 +8,7 @@ internal import LLB
 internal import OCI
 internal import Solver
 internal import Telemetry
+internal import Transfer
 
 /// Adapts `SimulatedStore` to the store interfaces of the real shells.
 final class SimulatedCache: @unchecked Sendable {

@@ -1,7 +1,7 @@
 internal import GoFormats
 internal import LLB
 internal import OCI
-internal import Solver
+internal import Transfer
 
 extension BuildKitKey {
     init(_ exec: Pb_ExecOp, platform: Platform, inputs count: Int) {

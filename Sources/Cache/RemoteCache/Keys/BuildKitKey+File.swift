@@ -2,7 +2,7 @@ internal import FoundationEssentials
 internal import GoFormats
 internal import LLB
 internal import OCI
-internal import Solver
+internal import Transfer
 
 extension BuildKitKey {
     init(_ file: Pb_FileOp, inputs count: Int) {

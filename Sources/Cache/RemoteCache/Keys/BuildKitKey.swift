@@ -2,7 +2,7 @@ package import GitSource
 internal import GoFormats
 package import LLB
 package import OCI
-package import Solver
+package import Transfer
 
 /// BuildKit's identity of an operation: the part of its cache key that does not come from the inputs.
 ///

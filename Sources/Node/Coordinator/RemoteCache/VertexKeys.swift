@@ -124,7 +124,7 @@ actor VertexKeys {
                 known[file] = digest
                 return digest
             }
-            return try digests.digest(of: read.map(ContentSelector.init))
+            return try digests.digest(of: read)
         }
     }
 

@@ -77,7 +77,7 @@ package struct ContentDigests: NodeComponent {
         guard tree.holders.contains(.bucket) else { throw last }
         let manifests = try await fetcher.manifests(of: tree)
         return try await Computation.run {
-            try MergedTree(layers: manifests).contentDigest(of: selections.map(ContentSelector.init))
+            try MergedTree(layers: manifests).contentDigest(of: selections)
         }
     }
 
@@ -88,7 +88,7 @@ package struct ContentDigests: NodeComponent {
 
     func digest(_ chain: LayerChain, _ selections: [ContentSelection]) throws -> Digest {
         do {
-            return try snapshots.tree(of: chain).contentDigest(of: selections.map(ContentSelector.init))
+            return try snapshots.tree(of: chain).contentDigest(of: selections)
         } catch TreeError.notFound(let path) where chain.layers.isEmpty {
             // Clients expect a different message for an image without layers than for a missing path.
             throw VertexFailure("\(path): no such file or directory")

@@ -146,8 +146,7 @@ struct InputRecording: Sendable {
             if let position = indexes[part] { return position }
             // Leaves a quarter of the budget for later steps.
             guard let tree = try? snapshots.tree(of: chain),
-                let listing = ContentListing(
-                    of: tree, selections.map(ContentSelector.init), bytesMax: remainingBytes / 4 * 3)
+                let listing = ContentListing(of: tree, selections, bytesMax: remainingBytes / 4 * 3)
             else { return nil }
             remainingBytes -= listing.bytes.count
             indexes[part] = listings.count

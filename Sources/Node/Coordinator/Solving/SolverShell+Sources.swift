@@ -8,6 +8,7 @@ internal import LLB
 internal import OCI
 internal import Solver
 internal import Telemetry
+internal import Transfer
 
 /// The inputs of cache keys: the identities of sources and the digests of content.
 extension SolverShell {

@@ -5,6 +5,7 @@ package import Interfaces
 package import LLB
 package import OCI
 package import Solver
+package import Transfer
 
 /// Resolves sources and computes content digests for the solver: `SourceIdentification`, or a simulated resolver.
 package protocol SourceResolver: Sendable {

@@ -14,6 +14,7 @@ internal import OCI
 internal import Snapshots
 internal import Solver
 internal import Synchronization
+internal import Transfer
 
 /// Resolves sources to cache keys on the coordinator, which has the client's session.
 ///

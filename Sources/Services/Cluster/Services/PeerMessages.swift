@@ -5,6 +5,7 @@ package import Interfaces
 package import OCI
 package import Solver
 internal import SwiftProtobuf
+package import Transfer
 
 /// Converts between the cluster's values and their protobuf messages, and validates what peers send.
 package enum PeerMessage {

@@ -7,7 +7,6 @@ package import Interfaces
 internal import LayerTransfer
 package import Logging
 package import OCI
-internal import PathPatterns
 package import Snapshots
 package import Solver
 internal import SwiftProtobuf
@@ -344,7 +343,7 @@ extension LayerFetcher {
         let manifests = try await manifests(of: tree)
         // For a missing path, fetch everything and let the operation report its own error.
         let footprint = try await Computation.run {
-            try? TreeFootprint(of: selections.map(ContentSelector.init), in: manifests)
+            try? TreeFootprint(of: selections, in: manifests)
         }
         guard let footprint else { return nil }
         var layers: [LayerDescriptor] = []
@@ -378,17 +377,6 @@ extension LayerFetcher {
                 tree.chain.layers.map(\.id).filter { !snapshots.contains($0) }, at: tree.holders.nodes,
                 owner: BuildTraceContext.current?.build ?? "")
         }
-    }
-}
-
-extension ContentSelector {
-    /// Clients allow wildcards on every copy, but a missing literal path must still be an error.
-    package init(_ selection: ContentSelection) {
-        self.init(
-            path: selection.path,
-            allowsWildcard: selection.allowsWildcards && GoPattern.hasWildcards(selection.path),
-            followsSymlinks: selection.followsSymlinks, includePatterns: selection.includePatterns,
-            excludePatterns: selection.excludePatterns, requiredPaths: selection.requiredPaths)
     }
 }
 
