@@ -43,13 +43,7 @@ extension PeerMessage {
         message.repository = image.repository
         message.tag = image.tag ?? ""
         message.root = Data(image.root.digest.bytes)
-        message.blobs = image.blobs.map { blob in
-            .with {
-                $0.mediaType = blob.mediaType
-                $0.digest = Data(blob.digest.bytes)
-                $0.size = blob.size
-            }
-        }
+        message.blobs = image.blobs.map { Peerbuild_Peer_V1_Blob($0) }
         message.build = image.build
         message.secret = image.isSecret
         message.privateImages = image.privateImages.map(\.description)

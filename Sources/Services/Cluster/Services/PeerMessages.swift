@@ -36,9 +36,7 @@ package enum PeerMessage {
             $0.bytes = layer.bytes
             if let diffID = layer.diffID { $0.diffID = Data(diffID.bytes) }
             if let blob = layer.blob {
-                $0.blob.mediaType = blob.mediaType
-                $0.blob.digest = Data(blob.digest.bytes)
-                $0.blob.size = blob.size
+                $0.blob = Peerbuild_Peer_V1_Blob(blob)
                 $0.blob.annotations = blob.annotations ?? [:]
             }
             $0.created = layer.created ?? 0
@@ -467,6 +465,17 @@ package enum PeerMessage {
         usage.isShortOfMemory = message.shortOfMemory
         usage.isShortOfCPU = message.shortOfCpu
         return usage
+    }
+}
+
+extension Peerbuild_Peer_V1_Blob {
+    /// Encodes a descriptor without its annotations.
+    package init(_ blob: Descriptor) {
+        self = .with {
+            $0.mediaType = blob.mediaType
+            $0.digest = Data(blob.digest.bytes)
+            $0.size = blob.size
+        }
     }
 }
 

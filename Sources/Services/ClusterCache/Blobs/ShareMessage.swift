@@ -62,15 +62,6 @@ extension PeerStream {
 }
 
 extension Peerbuild_Peer_V1_Blob {
-    /// Encodes a descriptor without its annotations.
-    init(_ blob: Descriptor) {
-        self = .with {
-            $0.mediaType = blob.mediaType
-            $0.digest = Data(blob.digest.bytes)
-            $0.size = blob.size
-        }
-    }
-
     /// Decodes the descriptor and checks its fields.
     func descriptor() throws -> Descriptor {
         guard size >= 0 else { throw PeerCallError.malformed("a blob of \(size) bytes") }
