@@ -63,10 +63,7 @@ struct HistoryClient: Sendable {
     func reserve(_ build: HistoryEntry, at peers: [PeerID]) async -> [[HistoryEntry]] {
         let request = HistoryRequest.with {
             $0.scope = build.scope.path
-            $0.reserve = .with {
-                $0.reference = build.reference
-                $0.time = build.created
-            }
+            $0.reserve = Self.message(build.reference, created: build.created)
         }
         return await dialer.ask(
             peers, .history, timeout: Self.responseTimeout, silenceTimeout: PeerClient.silenceTimeout
@@ -161,13 +158,7 @@ struct HistoryClient: Sendable {
         let coordinator = answers.first { $0.answer.contains { $0.created == created && $0.completed == nil } }
         guard let coordinator else { throw PeerCallError.ended }
         try await dialer.withStream(.history, to: coordinator.peer) { stream in
-            try await stream.send(
-                HistoryRequest.with {
-                    $0.follow = .with {
-                        $0.reference = reference
-                        $0.time = created
-                    }
-                })
+            try await stream.send(HistoryRequest.with { $0.follow = Self.message(reference, created: created) })
             while let piece = try await stream.receive() {
                 guard !piece.isEmpty else { return }
                 try await write(piece)
@@ -179,11 +170,7 @@ struct HistoryClient: Sendable {
     /// Returns the report of a build that another node coordinates; nil if none answers with one.
     func report(of reference: String, created: Int64) async -> [UInt8]? {
         let answers = await dialer.ask(dialer.livePeerIDs, .buildReport, timeout: Self.responseTimeout) { _, stream in
-            try await stream.send(
-                HistoryRequest.Build.with {
-                    $0.reference = reference
-                    $0.time = created
-                })
+            try await stream.send(Self.message(reference, created: created))
             var report: [UInt8] = []
             while let piece = try await stream.receive() {
                 report += piece
@@ -218,6 +205,14 @@ struct HistoryClient: Sendable {
     }
 
     // MARK: Calls
+
+    /// Returns the message that identifies a build.
+    private static func message(_ reference: String, created: Int64) -> HistoryRequest.Build {
+        .with {
+            $0.reference = reference
+            $0.time = created
+        }
+    }
 
     /// Calls all live nodes or the given `peers`, and returns the successful answers.
     private func callAll<Answer: Sendable>(
