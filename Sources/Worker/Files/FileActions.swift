@@ -1,5 +1,6 @@
 internal import Files
 internal import Glibc
+internal import GoFormats
 internal import LLB
 internal import PathPatterns
 internal import Snapshots
@@ -167,12 +168,7 @@ struct FileActions {
     /// Converts nanoseconds since 1970; -1 means no fixed time.
     private static func time(_ nanoseconds: Int64) -> timespec? {
         guard nanoseconds != -1 else { return nil }
-        var seconds = nanoseconds / 1_000_000_000
-        var rest = nanoseconds % 1_000_000_000
-        if rest < 0 {
-            seconds -= 1
-            rest += 1_000_000_000
-        }
-        return timespec(tv_sec: Int(seconds), tv_nsec: Int(rest))
+        let time: Timestamp = Timestamp(unixNanoseconds: nanoseconds)
+        return timespec(tv_sec: Int(time.seconds), tv_nsec: Int(time.nanoseconds))
     }
 }

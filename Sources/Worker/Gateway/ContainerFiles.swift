@@ -23,18 +23,8 @@ struct ContainerFiles {
         guard end - start <= Self.fileBytesMax else {
             throw BuildError("read \(path): \(end - start) bytes, at most \(Self.fileBytesMax) are read at once")
         }
-        var bytes = [UInt8](repeating: 0, count: Int(end - start))
-        var done = 0
-        while done < bytes.count {
-            let count = try bytes.withUnsafeMutableBytes { buffer in
-                try file.read(
-                    into: UnsafeMutableRawBufferPointer(rebasing: buffer[done...]), at: start + Int64(done), name: path)
-            }
-            // The file was truncated concurrently.
-            guard count > 0 else { break }
-            done += count
-        }
-        return Array(bytes.prefix(done))
+        // The result is shorter if the file was truncated concurrently.
+        return try file.bytes(at: start, count: Int(end - start), name: path)
     }
 
     /// Returns the status of a path; a link is followed if its target exists in this mount.
