@@ -39,7 +39,7 @@ final class DNSForwarder: Sendable {
     private struct Exchange {
         /// The sender of a query: a UDP address or a TCP connection.
         enum Client {
-            case address(sockaddr_in)
+            case address(sockaddr)
             case connection(FileDescriptor)
         }
 
@@ -87,11 +87,7 @@ final class DNSForwarder: Sendable {
                 guard ready.contains(query.server.number) else { return true }
                 let count = recv(query.server.number, &buffer, buffer.count, 0)
                 guard count > 0 else { return false }
-                _ = withUnsafePointer(to: &client) { pointer in
-                    pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
-                        sendto(datagrams.number, buffer, count, 0, $0, socklen_t(MemoryLayout<sockaddr_in>.size))
-                    }
-                }
+                _ = sendto(datagrams.number, buffer, count, 0, &client, socklen_t(MemoryLayout<sockaddr>.size))
                 return false
             case .connection(let client):
                 for (from, to) in [(client, query.server), (query.server, client)]
@@ -106,13 +102,10 @@ final class DNSForwarder: Sendable {
         }
 
         private mutating func takeDatagram(_ now: ContinuousClock.Instant) {
-            var client = sockaddr_in()
-            var length = socklen_t(MemoryLayout<sockaddr_in>.size)
-            let count = withUnsafeMutablePointer(to: &client) { pointer in
-                pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
-                    recvfrom(datagrams.number, &buffer, buffer.count, 0, $0, &length)
-                }
-            }
+            // An IPv4 address has the size of `sockaddr`.
+            var client: sockaddr = sockaddr()
+            var length: socklen_t = socklen_t(MemoryLayout<sockaddr>.size)
+            let count: Int = recvfrom(datagrams.number, &buffer, buffer.count, 0, &client, &length)
             guard count > 0, let server = try? NetworkSocket.open(server, port, SOCK_DGRAM, .connect),
                 send(server.number, buffer, count, 0) == count
             else { return }

@@ -39,7 +39,7 @@ final class ConfinedNetwork: Sendable {
     /// Calls `serve` on a new thread for each connection, until `stop`.
     func accept(_ serve: @escaping @Sendable (FileDescriptor) -> Void) {
         BlockingThread.detach { [self] in
-            while waitForInput(on: listener) {
+            while stopped.waitForInput(on: listener) {
                 guard connections.load(ordering: .relaxed) < Self.connectionsMax,
                     let number = try? acceptSocket(on: listener.number)
                 else {
@@ -56,13 +56,6 @@ final class ConfinedNetwork: Sendable {
                 }
             }
         }
-    }
-
-    /// Blocks until a socket is readable; returns false once the network has stopped.
-    func waitForInput(on socket: FileDescriptor) -> Bool {
-        var requests = [stopped.descriptor, socket.number].map { pollfd(fd: $0, events: Int16(POLLIN), revents: 0) }
-        while poll(&requests, 2, -1) <= 0 {}
-        return requests[0].revents == 0
     }
 
     func stop() { stopped.raise() }

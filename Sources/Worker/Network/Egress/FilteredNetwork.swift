@@ -95,7 +95,7 @@ package final class FilteredNetwork: Sendable {
     private func serveQueries(on socket: FileDescriptor) {
         let threads = DispatchSemaphore(value: Self.queriesMax)
         var buffer = [UInt8](repeating: 0, count: NameServers.messageBytesMax)
-        while network.waitForInput(on: socket) {
+        while network.stopped.waitForInput(on: socket) {
             // An IPv4 address has the size of `sockaddr`.
             var (client, length) = (sockaddr(), socklen_t(MemoryLayout<sockaddr>.size))
             let count = recvfrom(socket.number, &buffer, NameServers.messageBytesMax, 0, &client, &length)

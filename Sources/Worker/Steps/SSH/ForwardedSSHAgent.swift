@@ -24,21 +24,12 @@ package enum ForwardedSSHAgent {
             group.addTask { await forwarder.serve(session) }
             group.addTask {
                 try await BlockingThread.run {
-                    while accept(from: socket, until: isOver) { forwarder.accept(from: socket) }
+                    while isOver.waitForInput(on: socket.listener) { forwarder.accept(from: socket) }
                     forwarder.finish()
                 }
             }
             defer { isOver.raise() }
             try await body(socket.path)
         }
-    }
-
-    /// Waits for a connection; returns false once `isOver` is raised.
-    private static func accept(from socket: SSHSocket, until isOver: CancellationSignal) -> Bool {
-        var requests = [socket.listener.number, isOver.descriptor].map {
-            pollfd(fd: $0, events: Int16(POLLIN), revents: 0)
-        }
-        while poll(&requests, 2, -1) < 0, errno == EINTR {}
-        return requests[1].revents == 0
     }
 }
