@@ -257,7 +257,7 @@ import Testing
                 config: [UInt8](try JSONEncoder().encode(config)))
             await #expect(throws: ArchiveError.self) {
                 try await node.loader.layers(
-                    of: loaded, limit: 1, from: provider, blobFetcher: nil, progress: { _ in })
+                    loaded.layers(limit: 1, of: provider.name), from: provider, progress: { _ in })
             }
             #expect(node.content.contains(base.layers[0].digest))
         }

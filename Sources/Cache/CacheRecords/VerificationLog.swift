@@ -48,7 +48,7 @@ package struct VerificationLog: Sendable {
 
     /// The layers that steps have read since they were last verified.
     package func layersWithReaders() throws(RecordStoreError) -> [Digest] {
-        try digests("SELECT DISTINCT layer FROM unverified_reads")
+        try store.rows("SELECT DISTINCT layer FROM unverified_reads").compactMap { $0.first?.digest }
     }
 
     // MARK: Verifications
@@ -123,9 +123,5 @@ package struct VerificationLog: Sendable {
                 }
             }
         }
-    }
-
-    private func digests(_ sql: String, _ values: [SQLiteConnection.Value] = []) throws(RecordStoreError) -> [Digest] {
-        try store.rows(sql, values).compactMap { $0.first?.digest }
     }
 }

@@ -19,7 +19,6 @@ struct GitHubCache: CacheReader, CacheWriter {
     }
 
     var name: String { service.requests.backend }
-    var layerAnnotations: [String: String] { [:] }
 
     // MARK: Reading
 

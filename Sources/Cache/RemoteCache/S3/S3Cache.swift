@@ -21,7 +21,6 @@ struct S3Cache: CacheReader, CacheWriter {
     }
 
     var name: String { requests.backend }
-    var layerAnnotations: [String: String] { [:] }
 
     // MARK: Reading
 

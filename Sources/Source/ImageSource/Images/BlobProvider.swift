@@ -22,6 +22,7 @@ package protocol BlobProvider: Sendable {
 }
 
 extension BlobProvider {
+    package var layerAnnotations: [String: String] { [:] }
     package var hasUsedForeignCredentials: Bool { false }
     package func sender(of blob: Digest) -> String? { nil }
 }

@@ -95,21 +95,10 @@ package struct ImageLoader: Sendable {
         return bytes
     }
 
-    /// Unpacks the image's missing layers and returns all of them, lowest first.
-    ///
-    /// `blobFetcher` is tried for each blob before the provider.
-    func layers(
-        of image: Loaded, limit: Int?, from provider: any BlobProvider, blobFetcher: FetchBlob?,
-        progress: @escaping OperationContext.Progress
-    ) async throws -> LayerChain {
-        try await layers(
-            image.layers(limit: limit, of: provider.name), from: provider, blobFetcher: blobFetcher, progress: progress)
-    }
-
     /// Unpacks a list of blobs as a chain of layers, lowest first, reusing those that exist.
     ///
     /// Each blob is paired with its diff id, which is verified only if the layer is new. A build must pass
-    /// `BlobAccess` first.
+    /// `BlobAccess` first. `blobFetcher` is tried for each blob before the provider.
     package func layers(
         _ wanted: [(Descriptor, Digest)], from provider: any BlobProvider, blobFetcher: FetchBlob? = nil,
         progress: @escaping OperationContext.Progress

@@ -86,8 +86,6 @@ package struct SessionBlobs: BlobProvider {
         self.name = name
     }
 
-    package var layerAnnotations: [String: String] { [:] }
-
     func descriptor(of digest: Digest) async throws -> Descriptor {
         guard let size = try await store.size(of: digest) else { throw ImageError.missing(name, digest) }
         return Descriptor(mediaType: "application/octet-stream", digest: digest, size: size)

@@ -195,9 +195,9 @@ package final class RegistryImageSource: Sendable {
             // The coordinator could not pin the tag, so it now names another image than that of the cache key.
             guard reference.digest != nil || !isAuthorized else { throw ImageError.notSaved(reference.description) }
             try attributes.check(image.root.digest, of: reference.description)
+            let loaded: ImageLoader.Loaded = try await loader.load(image.root, for: platform, from: image)
             return try await loader.layers(
-                of: try await loader.load(image.root, for: platform, from: image), limit: attributes.layerLimit,
-                from: image,
+                loaded.layers(limit: attributes.layerLimit, of: image.name), from: image,
                 blobFetcher: {
                     try await image.reader.fetch($0, of: image.image)
                     return true
