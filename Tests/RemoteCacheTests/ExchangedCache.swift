@@ -2,9 +2,10 @@ import Foundation
 import HTTP
 import ImageSource
 import OCI
-import RemoteCache
 import Synchronization
 import Testing
+
+@testable import RemoteCache
 
 /// A two-layer cache for round trips through a backend.
 struct ExchangedCache {

@@ -27,12 +27,6 @@ package struct CacheConfig: Sendable, Hashable {
         package var parent: Int?
         /// Set by the backends without a manifest: `s3` and `gha`.
         package var annotations: Annotations?
-
-        package init(blob: Digest, parent: Int?, annotations: Annotations? = nil) {
-            self.blob = blob
-            self.parent = parent
-            self.annotations = annotations
-        }
     }
 
     /// The descriptor fields of a layer's blob.
@@ -48,17 +42,10 @@ package struct CacheConfig: Sendable, Hashable {
     package struct Record: Sendable, Hashable {
         package var digest: Digest
         /// The alternative keys of each input of the operation; any of them may match.
-        package var inputs: [[Input]]
-        package var results: [Result]
+        package var inputs: [[Input]] = []
+        package var results: [Result] = []
         /// Results whose layers do not form a parent chain in `layers`.
-        package var chains: [Chain]
-
-        package init(digest: Digest, inputs: [[Input]] = [], results: [Result] = [], chains: [Chain] = []) {
-            self.digest = digest
-            self.inputs = inputs
-            self.results = results
-            self.chains = chains
-        }
+        package var chains: [Chain] = []
     }
 
     /// A key of an input.
@@ -93,13 +80,8 @@ package struct CacheConfig: Sendable, Hashable {
         package var created: Int64?
     }
 
-    package var layers: [Layer]
-    package var records: [Record]
-
-    package init(layers: [Layer] = [], records: [Record] = []) {
-        self.layers = layers
-        self.records = records
-    }
+    package var layers: [Layer] = []
+    package var records: [Record] = []
 
     /// Returns the indices of a layer's ancestors and of the layer itself, lowest first.
     package func chain(to layer: Int) -> [Int] {
