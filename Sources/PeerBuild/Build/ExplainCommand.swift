@@ -17,10 +17,7 @@ struct ExplainCommand: AsyncParsableCommand {
     func run() async throws {
         let request = Peerbuild_V1_ExplainRequest.with { $0.ref = build ?? "" }
         let response = try await node.call("explain") { try await $0.cluster.explain(request, options: $1) }
-        switch format {
-        case .json: Terminal.printResult(try response.jsonString())
-        case .table: Terminal.printResult(Self.table(response))
-        }
+        Terminal.printResult(format == .json ? try response.jsonString() : Self.table(response))
     }
 
     static func table(_ response: Peerbuild_V1_ExplainResponse, columns: Int = Terminal.resultColumns) -> String {

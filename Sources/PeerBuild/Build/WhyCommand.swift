@@ -25,10 +25,8 @@ struct WhyCommand: AsyncParsableCommand {
         let response = try await node.withAnyNode { connection in
             try await connection.call("why") { try await $0.builds.why(request, options: $1) }
         }
-        switch format {
-        case .json: Terminal.printResult(try response.jsonString())
-        case .table: Terminal.printResult(Self.text(response, columns: Terminal.resultColumns))
-        }
+        Terminal.printResult(
+            format == .json ? try response.jsonString() : Self.text(response, columns: Terminal.resultColumns))
     }
 
     static func text(_ response: Peerbuild_V1_WhyResponse, columns: Int) -> String {

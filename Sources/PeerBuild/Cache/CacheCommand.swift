@@ -43,10 +43,7 @@ struct CacheCommand: ParsableCommand {
                     try await $0.builds.revoke(request, options: $1)
                 }
             }
-            switch format {
-            case .json: Terminal.printResult(try response.jsonString())
-            case .table: Terminal.printResult(Self.text(response))
-            }
+            Terminal.printResult(format == .json ? try response.jsonString() : Self.text(response))
         }
 
         /// `now` is in Unix seconds.

@@ -37,13 +37,7 @@ struct CordonCommand: AsyncParsableCommand {
     @OptionGroup var options: ConnectionFlags
     @Argument(help: "Name or ID of the node") var node: String
 
-    func run() async throws {
-        let request = Peerbuild_V1_DrainRequest.with {
-            $0.node = node
-            $0.drain = true
-        }
-        _ = try await options.call("cordon") { try await $0.cluster.drain(request, options: $1) }
-    }
+    func run() async throws { try await options.setCordoned(true, node: node) }
 }
 
 /// `peerbuild uncordon`.
@@ -54,12 +48,17 @@ struct UncordonCommand: AsyncParsableCommand {
     @OptionGroup var options: ConnectionFlags
     @Argument(help: "Name or ID of the node") var node: String
 
-    func run() async throws {
-        let request = Peerbuild_V1_DrainRequest.with {
+    func run() async throws { try await options.setCordoned(false, node: node) }
+}
+
+extension ConnectionFlags {
+    /// Makes the call of `cordon` or `uncordon`.
+    fileprivate func setCordoned(_ isCordoned: Bool, node: String) async throws {
+        let request: Peerbuild_V1_DrainRequest = .with {
             $0.node = node
-            $0.drain = false
+            $0.drain = isCordoned
         }
-        _ = try await options.call("uncordon") { try await $0.cluster.drain(request, options: $1) }
+        _ = try await call(isCordoned ? "cordon" : "uncordon") { try await $0.cluster.drain(request, options: $1) }
     }
 }
 

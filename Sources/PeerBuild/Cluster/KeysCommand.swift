@@ -40,12 +40,7 @@ struct KeysCommand: AsyncParsableCommand {
         private static let bytesMax = 4_096
 
         static func key(in file: String) throws -> String {
-            let handle: FileHandle
-            if file == "-" {
-                handle = .standardInput
-            } else if let opened = FileHandle(forReadingAtPath: file) {
-                handle = opened
-            } else {
+            guard let handle = file == "-" ? FileHandle.standardInput : FileHandle(forReadingAtPath: file) else {
                 throw ValidationError("\(file) cannot be read")
             }
             let data = try handle.read(upToCount: bytesMax) ?? Data()

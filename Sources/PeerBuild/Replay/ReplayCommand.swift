@@ -106,8 +106,10 @@ struct ReplayCommand: AsyncParsableCommand {
         if name.hasPrefix(registry) { name.removeFirst(registry.count) }
         let reference: Reference
         do { reference = try Reference(parsing: name) } catch { throw CommandError(usage: "\(error)") }
+        let hosts: [String: RegistryHostConfiguration] =
+            try options.config.map(ConfigurationFile.read)?.registries ?? [:]
         let client = RegistryClient(
-            configuration: RegistryConfiguration(hosts: try hosts()),
+            configuration: RegistryConfiguration(hosts: hosts),
             logger: Logger(label: "peerbuild") { _ in SwiftLogNoOpLogHandler() })
         let credentialSource = ClosureCredentials { host in
             try await credentials.credentials(forHost: host).map {
@@ -118,10 +120,5 @@ struct ReplayCommand: AsyncParsableCommand {
         }
         return try await RegistryStore(
             client.repository(of: reference, credentials: credentialSource), layersIn: try scratch.make())
-    }
-
-    private func hosts() throws -> [String: RegistryHostConfiguration] {
-        guard let file = options.config else { return [:] }
-        return try ConfigurationFile.read(file).registries
     }
 }
