@@ -1,3 +1,4 @@
+internal import Files
 internal import Foundation
 
 /// The contents that a node's configuration files had at its start.
@@ -22,9 +23,7 @@ struct ConfigurationSources: Sendable {
     /// Omits pipes, such as that of `--config <(…)`, which can be read only once.
     private static func contents(of paths: [String]) -> [String: Data] {
         var contents: [String: Data] = [:]
-        for path in paths {
-            var status = stat()
-            guard stat(path, &status) == 0, status.st_mode & S_IFMT == S_IFREG else { continue }
+        for path in paths where stat.of(path, followingLinks: true)?.fileType == S_IFREG {
             contents[path] = FileManager.default.contents(atPath: path)
         }
         return contents

@@ -1,4 +1,5 @@
 internal import Daemon
+internal import Files
 internal import Foundation
 internal import Logging
 internal import Rootless
@@ -23,8 +24,7 @@ enum AccountKey {
         do {
             let key: ClusterKey = try ClusterKeyRing.loadOrCreate(file: path).primary
             // Root can read a file that another account has put there first.
-            var status: stat = stat()
-            if lstat(path, &status) == 0, status.st_uid == geteuid() { return key }
+            if stat.of(path)?.st_uid == geteuid() { return key }
         } catch SodiumError.file(_, _, _, let reason) { cause = reason }
         let problem: String = "this account's cluster key \(path) cannot be used (\(cause))"
         guard configuration.cluster.join.isEmpty else {

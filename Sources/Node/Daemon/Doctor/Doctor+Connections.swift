@@ -4,6 +4,7 @@ internal import Gossip
 internal import Interfaces
 internal import Sodium
 internal import Synchronization
+internal import Tasks
 internal import Wire
 
 /// The checks of `peerbuild doctor` that test connectivity to other nodes.
@@ -48,14 +49,10 @@ extension Doctor {
         let unresolved = await peers.seeds.views.filter { !$0.error.isEmpty }.map { seed in
             Finding(.error, .dns, describing: "seed \(seed.name): \(seed.error)")
         }
-        return await withTaskGroup(of: Finding?.self) { group in
-            for address in Set(addresses).prefix(Self.neighboursMax) {
-                group.addTask { await self.diagnoseSeed(address, isAlone: joined.isEmpty) }
-            }
-            var findings: [Finding] = []
-            for await case let finding? in group { findings.append(finding) }
-            return unresolved + findings.sorted { $0.message < $1.message }
+        let findings: [Finding?] = await Array(Set(addresses).prefix(Self.neighboursMax)).concurrentMap {
+            await self.diagnoseSeed($0, isAlone: joined.isEmpty)
         }
+        return unresolved + findings.compactMap(\.self).sorted { $0.message < $1.message }
     }
 
     /// Checks a seed that is not a member.

@@ -14,21 +14,15 @@ enum RemoteDockerfile {
         guard let url, url.hasPrefix("http://") || url.hasPrefix("https://") else { return nil }
         let client = HTTPClient()
         defer { client.shutdown() }
-        let reason: String
         do {
             let response = try await client.send(HTTPRequest(url: url))
-            if response.status == 200 {
-                var bytes: [UInt8] = []
-                for try await piece in response.body {
-                    bytes += piece
-                    if bytes.count > Self.bytesMax { throw CommandError("it is larger than 2 MiB") }
-                }
-                return bytes
+            guard response.status == 200 else { throw CommandError("the server returned status \(response.status)") }
+            guard let bytes = try await response.bytes(upTo: bytesMax) else {
+                throw CommandError("it is larger than 2 MiB")
             }
-            reason = "the server returned status \(response.status)"
+            return bytes
         } catch {
-            reason = "\(error)"
+            throw CommandError("-f \(url): cannot download the Dockerfile: \(error); check the URL")
         }
-        throw CommandError("-f \(url): cannot download the Dockerfile: \(reason); check the URL")
     }
 }
