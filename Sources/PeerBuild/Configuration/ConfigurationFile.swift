@@ -76,12 +76,6 @@ struct ConfigurationFile {
         return file.values
     }
 
-    private init(path: String, lines: KeyLines, root: TOMLTable) {
-        self.path = path
-        self.root = root
-        self.lines = lines
-    }
-
     // MARK: Tables
 
     /// The worker table that buildkitd would build with.
@@ -116,8 +110,7 @@ struct ConfigurationFile {
     }
 
     private mutating func set(_ setting: NodeSetting, _ value: Value, _ key: [String]) {
-        guard var texts = texts(value, key), hasShape(value, of: setting.syntax, key) else { return }
-        if value.string != nil { texts = setting.syntax.items(in: texts) }
+        guard var texts = items(of: value, setting.syntax, key) else { return }
         if Self.belongsToBuildkitd(key) {
             let translated = BuildkitdKeys.translate(texts, of: setting)
             texts = translated.texts
@@ -173,10 +166,7 @@ struct ConfigurationFile {
     }
 
     private mutating func readLoginRules(_ value: Value, _ key: [String]) {
-        guard let array = value.array, array.allSatisfy({ $0.table != nil }) else {
-            return problems.append("\(origin(key)) must be tables, each written [[login.rule]]")
-        }
-        for (index, table) in array.compactMap({ $0.table }).enumerated() {
+        for (index, table) in tables(value, key).enumerated() {
             var rule = LoginRule()
             let known = problems.count
             element = index
@@ -192,10 +182,7 @@ struct ConfigurationFile {
     }
 
     private mutating func readPolicies(_ value: Value, _ key: [String]) {
-        guard let array = value.array, array.allSatisfy({ $0.table != nil }) else {
-            return problems.append("\(origin(key)) must be tables, each written [[\(key.joined(separator: "."))]]")
-        }
-        for table in array.compactMap({ $0.table }) {
+        for table in tables(value, key) {
             var policy = DiskLimits.Policy()
             for (name, value) in Self.entries(table) {
                 assign(value, key + [name], to: &policy, NodeConfiguration.gcPolicySettings)
@@ -214,20 +201,22 @@ struct ConfigurationFile {
         guard let setting = known.first(where: { ([$0.key] + $0.aliases).contains(key[key.count - 1]) }) else {
             return reportUnknown(key)
         }
-        guard var texts = texts(value, key), hasShape(value, of: setting.syntax, key) else { return }
-        if value.string != nil { texts = setting.syntax.items(in: texts) }
+        guard var texts = items(of: value, setting.syntax, key) else { return }
         // For buildkitd, a size of zero or a negative duration is no limit.
         if Self.belongsToBuildkitd(key) { texts = BuildkitdKeys.normalize(texts, setting.syntax) }
         problems += setting.apply(texts, to: &root, origin: origin(key))
     }
 
+    /// Returns the texts of a setting's value, or nil after reporting a problem.
+    ///
     /// Reports several values, or none, for a key of PeerBuild that takes one; all but the last would be ignored.
-    private mutating func hasShape(_ value: Value, of syntax: SettingSyntax, _ key: [String]) -> Bool {
+    private mutating func items(of value: Value, _ syntax: SettingSyntax, _ key: [String]) -> [String]? {
+        guard let texts = texts(value, key) else { return nil }
         guard !syntax.isList, !Self.belongsToBuildkitd(key), value.array != nil || value.table != nil else {
-            return true
+            return value.string == nil ? texts : syntax.items(in: texts)
         }
         problems.append("\(origin(key)) must be \(syntax.expected), and not an array or a table")
-        return false
+        return nil
     }
 
     // MARK: Unsupported keys
@@ -311,6 +300,13 @@ struct ConfigurationFile {
         if let table = value.table { return table }
         problems.append("\(origin(key)) must be a table, written [\(key.joined(separator: "."))]")
         return nil
+    }
+
+    /// Returns an array of tables, or none after reporting any other value.
+    private mutating func tables(_ value: Value, _ key: [String]) -> [TOMLTable] {
+        if let array = value.array, array.allSatisfy({ $0.table != nil }) { return array.compactMap { $0.table } }
+        problems.append("\(origin(key)) must be tables, each written [[\(key.joined(separator: "."))]]")
+        return []
     }
 
     /// Converts a scalar, an array of strings, or a table of scalars (as `KEY=VALUE`) to texts.
