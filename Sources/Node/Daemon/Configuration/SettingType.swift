@@ -46,12 +46,9 @@ extension SettingType {
     }
 
     static func list<Element>(_ type: SettingType<Element>) -> Self where Value == [Element] {
-        Self(
-            syntax: SettingSyntax(
-                kind: .list, name: type.syntax.name, expected: type.syntax.expected,
-                mayHaveCommas: type.syntax.mayHaveCommas)
-        ) {
-            texts, invalid in
+        var syntax: SettingSyntax = type.syntax
+        syntax.kind = .list
+        return Self(syntax: syntax) { texts, invalid in
             texts.compactMap { type.parse([$0], &invalid) }
         } format: {
             $0.flatMap(type.format)

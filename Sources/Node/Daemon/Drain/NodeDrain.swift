@@ -88,11 +88,6 @@ final class NodeDrain: Sendable {
         return DrainFormatter(node: name, status, remainders)
     }
 
-    private func remembering(_ progress: DrainProgress) -> DrainProgress {
-        tracker.lastProgress.withLock { $0 = progress.text }
-        return progress
-    }
-
     private enum Wakeup { case poll, passEnded }
 
     /// Runs the drain.
@@ -126,8 +121,9 @@ final class NodeDrain: Sendable {
                 }
                 if .now - reportedAt >= Self.progressInterval {
                     reportedAt = .now
-                    try await onProgress(
-                        remembering(await formatter(status, replicators).underWay))
+                    let progress: DrainProgress = await formatter(status, replicators).underWay
+                    tracker.lastProgress.withLock { $0 = progress.text }
+                    try await onProgress(progress)
                 }
                 if wakeup == .poll {
                     group.addTask {

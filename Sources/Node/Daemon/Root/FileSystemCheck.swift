@@ -22,7 +22,7 @@ struct FileSystemCheck {
         } catch SnapshotError.diskFull {
             // The node can still coordinate builds, serve its cache and be pruned.
         } catch SnapshotError.system(let call, _, let code) {
-            throw refusal("\(fileSystem) cannot hold layers (\(call): \(Self.text(code)))", code)
+            throw refusal("\(fileSystem) cannot hold layers (\(call): \(String(cString: strerror(code))))", code)
         }
         warnAboutMount()
     }
@@ -75,8 +75,6 @@ struct FileSystemCheck {
             "the disk of \(root) has \(free) bytes free: until it has \(DiskWatermark.recoveredBytes), steps are scheduled on other nodes; free space or run `peerbuild prune --node NODE`"
         )
     }
-
-    private static func text(_ code: Int32) -> String { String(cString: strerror(code)) }
 
     // MARK: The file system
 
