@@ -3,6 +3,7 @@ internal import GRPCTransport
 package import Interfaces
 internal import Protos
 internal import Synchronization
+internal import Tasks
 
 extension ClientBuild {
     /// The interval between health checks of the coordinator.
@@ -133,12 +134,10 @@ extension ClientBuild {
     ) async throws -> Result {
         guard !others.isEmpty else { return try await body(connection) }
         do {
-            return try await withThrowingTaskGroup(of: Result.self) { group in
-                defer { group.cancelAll() }
-                group.addTask { try await body(connection) }
-                group.addTask { throw try await waitForIdleTimeout(on: connection, others: others, tls) }
-                guard let result = try await group.next() else { throw CancellationError() }
-                return result
+            return try await firstToEnd {
+                try await body(connection)
+            } or: {
+                throw try await waitForIdleTimeout(on: connection, others: others, tls)
             }
         } catch {
             try Task.checkCancellation()

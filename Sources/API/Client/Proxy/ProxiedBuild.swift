@@ -189,12 +189,7 @@ actor ProxiedBuild {
     private func waitForReplay(in attempt: ProxyAttempt) async throws {
         guard isRunning, !log.isEmpty, loggedAttempt != id(of: attempt) else { return }
         let replay = replay(in: attempt)
-        try await firstToEnd {
-            try await replay.value
-        } or: {
-            _ = try await attempt.end.value
-            throw ProxyAttempt.Lost()
-        }
+        try await attempt.unlessLost { try await replay.value }
     }
 
     /// Repeats the logged calls; if a response differs, the build fails at the node, so that its record has the reason.
@@ -245,12 +240,7 @@ actor ProxiedBuild {
                 }
                 // The stream also ends when the node hands the build over.
                 guard await isRunning else { return }
-                try await firstToEnd { [solved] in
-                    try await solved.value
-                } or: {
-                    _ = try await attempt.end.value
-                    throw ProxyAttempt.Lost()
-                }
+                try await attempt.unlessLost { [solved] in try await solved.value }
             } onLoss: { loss in
                 guard solved.outcome == nil else { throw CancellationError() }
                 try await send(progress.lost(loss, at: .now))

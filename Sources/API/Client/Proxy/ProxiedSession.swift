@@ -55,14 +55,11 @@ final class ProxiedSession: Sendable {
             try await tunnel.carry(receive: { try await call.receive() }, send: { try await call.send($0) })
         } or: {
             try await client.repeating { attempt in
-                try await firstToEnd {
+                // A node that was given up must get no answer to its health checks.
+                try await attempt.unlessLost {
                     try await attempt.run(starts: true) {
                         try await self.open(in: attempt, to: HTTP2ClientTransport(tunnel))
                     }
-                } or: {
-                    // A node that was given up must get no answer to its health checks.
-                    _ = try await attempt.end.value
-                    throw ProxyAttempt.Lost()
                 }
             }
         }

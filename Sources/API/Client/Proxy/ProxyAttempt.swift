@@ -43,6 +43,14 @@ final class ProxyAttempt: Sendable {
         }
     }
 
+    /// Runs `work`, and cancels it and throws `Lost` if the attempt ends first.
+    func unlessLost(_ work: @escaping @Sendable () async throws -> Void) async throws {
+        try await firstToEnd(work) {
+            _ = try await self.end.value
+            throw Lost()
+        }
+    }
+
     /// Makes a call with one request message, and returns the trailers.
     func call(
         _ method: MethodDescriptor, _ metadata: Metadata, _ request: [UInt8], starts: Bool = false,
