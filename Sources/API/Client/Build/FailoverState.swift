@@ -1,12 +1,9 @@
+internal import Interfaces
 internal import Protos
 internal import Synchronization
 
 /// The state that the client passes from one coordinator to the next: the elapsed time, and the nodes that crashed.
 final class FailoverState: Sendable {
-    /// The name of the statuses that report attempts of steps.
-    ///
-    /// They are not displayed.
-    static let attemptStatusName = "peerbuild.attempt"
     /// Keeps the request's headers small.
     private static let crashesMax = 32
 
@@ -27,7 +24,7 @@ final class FailoverState: Sendable {
 
     /// Records the attempts in a message of the status stream.
     func record(_ response: Moby_Buildkit_V1_StatusResponse) {
-        for status in response.statuses where status.name == Self.attemptStatusName {
+        for status in response.statuses where status.name == StepAttempt.statusName {
             crashes.withLock { crashes in
                 crashes.removeAll { $0 == status.id }
                 if status.current != 0 { crashes.append(status.id) }

@@ -1,3 +1,4 @@
+internal import FileSync
 internal import GRPCCore
 internal import Protos
 internal import SwiftProtobuf
@@ -69,9 +70,6 @@ final class SentContexts: Sendable {
 
 /// Hashes the list of files in the packets of one directory transfer.
 final class FileListHash: Sendable {
-    /// The directory bit of Go's file modes.
-    private static let directoryMode: UInt32 = 1 << 31
-
     private let hasher: Mutex<Hasher> = Mutex(Hasher())
 
     /// Returns the hash if the packet ends the list.
@@ -80,7 +78,7 @@ final class FileListHash: Sendable {
         guard packet.hasStat else { return hasher.withLock { $0.finalize() } }
         var stat: Fsutil_Types_Stat = packet.stat
         // Changes to excluded files also change the time and size of their directory.
-        if stat.mode & Self.directoryMode != 0 {
+        if stat.mode & GoFileMode.directory != 0 {
             stat.modTime = 0
             stat.size = 0
         }

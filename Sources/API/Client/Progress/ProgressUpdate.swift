@@ -1,3 +1,4 @@
+internal import Interfaces
 package import Protos
 internal import SwiftProtobuf
 
@@ -13,7 +14,7 @@ extension ProgressUpdate {
     /// The update without the statuses that only failover reads.
     var displayed: ProgressUpdate {
         var update = self
-        update.statuses.removeAll { $0.name == FailoverState.attemptStatusName }
+        update.statuses.removeAll { $0.name == StepAttempt.statusName }
         return update
     }
 
