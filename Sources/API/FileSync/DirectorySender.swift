@@ -129,11 +129,11 @@ package struct DirectorySender: Sendable {
     private func take(_ item: RequestQueue.Item, _ root: DirectoryHandle, _ files: inout [Content], _ end: inout Bool) {
         switch item {
         case .finished: end = true
-        case .request(let request):
+        case .request(let id, let path):
             // Like fsutil, send a file that can no longer be opened as empty, since it is already listed.
-            let file = try? root.openFile(request.path)
+            let file = try? root.openFile(path)
             if let file { posix_fadvise(file.descriptor.number, 0, 0, POSIX_FADV_WILLNEED) }
-            files.append(Content(id: request.id, file: file?.descriptor.status?.isRegularFile == true ? file : nil))
+            files.append(Content(id: id, file: file?.descriptor.status?.isRegularFile == true ? file : nil))
         }
     }
 
@@ -191,13 +191,8 @@ package struct DirectorySender: Sendable {
 ///
 /// It holds at most one request per announced file, so the peer cannot grow it beyond the size of the list.
 final class RequestQueue: Sendable {
-    struct Request: Sendable {
-        let id: UInt32
-        let path: String
-    }
-
     enum Item: Sendable {
-        case request(Request)
+        case request(id: UInt32, path: String)
         /// The receiver has everything.
         case finished
     }
@@ -218,26 +213,20 @@ final class RequestQueue: Sendable {
 
     /// Queues a request; throws if the file was not announced or was already requested.
     func request(_ id: UInt32) throws(FileSyncError) {
-        let (isKnown, waiter) = state.withLock { state -> (Bool, CheckedContinuation<Void, Never>?) in
-            guard let path = state.announced.removeValue(forKey: id) else { return (false, nil) }
-            state.items.append(.request(Request(id: id, path: path)))
-            return (true, state.waiter.take())
+        guard let path = state.withLock({ $0.announced.removeValue(forKey: id) }) else {
+            throw .protocolViolation("invalid file id \(id)")
         }
-        waiter?.resume()
-        guard isKnown else { throw .protocolViolation("invalid file id \(id)") }
+        wake { $0.items.append(.request(id: id, path: path)) }
     }
 
-    func finish() {
-        let waiter = state.withLock { state in
-            state.items.append(.finished)
-            return state.waiter.take()
-        }
-        waiter?.resume()
-    }
+    func finish() { wake { $0.items.append(.finished) } }
 
-    func fail(_ error: any Error) {
-        let waiter = state.withLock { state in
-            state.failure = state.failure ?? error
+    func fail(_ error: any Error) { wake { $0.failure = $0.failure ?? error } }
+
+    /// Changes the state, and resumes the caller of `next`.
+    private func wake(after change: @Sendable (inout State) -> Void) {
+        let waiter: CheckedContinuation<Void, Never>? = state.withLock { state in
+            change(&state)
             return state.waiter.take()
         }
         waiter?.resume()
