@@ -12,18 +12,6 @@ enum RecordedError {
     static let mediaType = "application/vnd.googleapis.google.rpc.status+proto"
     private static let stackType = "github.com/moby/buildkit/stack.Stack+json"
 
-    // swift-format-ignore: AlwaysUseLowerCamelCase
-    private struct Frame: Encodable {
-        var Name: String
-        var File: String
-        var Line: Int32
-    }
-
-    private struct Stack: Encodable {
-        var frames: [Frame]
-        var cmdline = ["peerbuild"]
-    }
-
     static func status(of error: any Error) -> Google_Rpc_Status {
         var status = ErrorStatus.status(of: error)
         status.message = URLCredentials.masked(in: status.message)
@@ -33,14 +21,11 @@ enum RecordedError {
         let name: String = URLCredentials.masked(
             in: error.step?.description["llb.customname"] ?? error.vertex?.description ?? "build")
         let frames = error.sources.map {
-            Frame(Name: name, File: $0.info.filename, Line: $0.ranges.first?.start.line ?? 0)
+            JSONValue(["Name": name, "File": $0.info.filename, "Line": $0.ranges.first?.start.line ?? Int32(0)])
         }
-        guard !frames.isEmpty, let stack = try? JSONEncoder().encode(Stack(frames: frames)) else { return status }
-        status.details.append(
-            .with {
-                $0.typeURL = stackType
-                $0.value = stack
-            })
+        guard !frames.isEmpty else { return status }
+        let command: [String] = ["peerbuild"]
+        status.details.append(ErrorStatus.detail(stackType, ["frames": frames, "cmdline": command]))
         return status
     }
 
