@@ -53,7 +53,6 @@ package struct ClientBuild: Sendable {
         return try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask { try? await tunnel.run(over: connection, until: sessionEnd) }
             group.addTask { try? await followStatus(tunnel.id, report) }
-            defer { endSession.finish() }
             do {
                 let outcome = try await solve(tunnel.id)
                 endSession.finish()

@@ -32,7 +32,6 @@ package struct PlainProgress: ProgressPrinter {
 
     private var steps: [String: Step] = [:]
     private var waiting = ProgressUpdate()
-    private var numbers = 0
     private var focused: String?
     private var failed: [String] = []
 
@@ -79,18 +78,13 @@ package struct PlainProgress: ProgressPrinter {
 
     private mutating func open(_ vertex: ProgressUpdate.Vertex) {
         guard vertex.startTime != nil else { return }
-        if steps[vertex.digest] == nil {
-            numbers += 1
-            steps[vertex.digest] = Step(number: numbers, vertex: vertex)
-            return
-        }
+        var step: Step = steps[vertex.digest] ?? Step(number: steps.count + 1, vertex: vertex)
         // A restarted vertex is shown again under the same number.
-        let isRestarted =
-            steps[vertex.digest]?.isEnded == true && steps[vertex.digest]?.vertex.startTime != vertex.startTime
-        if isRestarted, !vertex.cached { steps[vertex.digest]?.isEnded = false }
+        if step.vertex.startTime != vertex.startTime, !vertex.cached { step.isEnded = false }
         // Repeat the header if it now names another node.
-        if steps[vertex.digest]?.vertex.name != vertex.name { steps[vertex.digest]?.isShown = false }
-        steps[vertex.digest]?.vertex = vertex
+        if step.vertex.name != vertex.name { step.isShown = false }
+        step.vertex = vertex
+        steps[vertex.digest] = step
     }
 
     /// Switches the output to a vertex, and prints its header if another vertex had the focus.

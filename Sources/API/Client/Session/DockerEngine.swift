@@ -34,17 +34,14 @@ final class DockerEngine: Sendable {
         var blobs: [String]
     }
 
+    // swift-format-ignore: AlwaysUseLowerCamelCase
     private struct Inspection: Decodable {
         struct Manifest: Decodable {
             /// Whether the engine has the config and all layers.
-            var available: Bool
-
-            enum CodingKeys: String, CodingKey { case available = "Available" }
+            var Available: Bool
         }
 
-        var manifests: [Manifest]
-
-        enum CodingKeys: String, CodingKey { case manifests = "Manifests" }
+        var Manifests: [Manifest]
     }
 
     private let context: String?
@@ -93,9 +90,9 @@ final class DockerEngine: Sendable {
         // The input stays open, because the engine cancels a request at its end.
         let program = try? ClientProgram(command(["system", "dial-stdio"]), input: request, timeout: Self.queryTimeout)
         guard let body = try? program?.readOutput().components(separatedBy: "\r\n\r\n").last,
-            let manifests = try? JSONDecoder().decode(Inspection.self, from: Data(body.utf8)).manifests
+            let manifests = try? JSONDecoder().decode(Inspection.self, from: Data(body.utf8)).Manifests
         else { return false }
-        return !manifests.isEmpty && manifests.allSatisfy(\.available)
+        return !manifests.isEmpty && manifests.allSatisfy(\.Available)
     }
 
     /// A failure only makes the next load slower.

@@ -246,8 +246,7 @@ extension ControlService {
     ///
     /// A build that has not started is stopped by its task's cancellation.
     private static func abandon(_ build: ActiveBuild) async {
-        guard let handle = build.handleIfBegun else { return }
-        await handle.abandon(reason: BuildError.cancelledMessage)
+        await build.handleIfBegun?.abandon(reason: BuildError.cancelledMessage)
     }
 
     private static func exporters(_ request: Moby_Buildkit_V1_SolveRequest) -> [ExporterRequest] {

@@ -114,9 +114,7 @@ enum AttestationMessage {
                 message: "\(message.attestation.count) attestations for a platform; the limit is \(attestationsMax)"
             )
         }
-        var attestations: [Attestation] = []
-        for item in message.attestation { attestations.append(try attestation(item, of: build)) }
-        return attestations
+        return try message.attestation.map { item throws(RPCError) in try attestation(item, of: build) }
     }
 
     private static func attestation(
@@ -133,8 +131,7 @@ enum AttestationMessage {
             throw RPCError(
                 code: .unknown, message: "attestations of kind \(number) are not known; use in-toto or bundle")
         }
-        var subjects: [Attestation.Subject] = []
-        for subject in message.inTotoSubjects { subjects.append(try self.subject(subject)) }
+        let subjects = try message.inTotoSubjects.map { item throws(RPCError) in try subject(item) }
         return Attestation(
             kind: kind, predicateType: message.inTotoPredicateType,
             contents: .tree(try build.exposedReference(message.ref.id)),

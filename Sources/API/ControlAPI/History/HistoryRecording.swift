@@ -272,12 +272,9 @@ final class HistoryRecording: Sendable {
 
 /// Counts a build's steps by outcome.
 struct StepCounts {
-    private struct Step {
-        var isCached = false
-        var isCompleted = false
-    }
-
-    private var steps: [Digest: Step] = [:]
+    private var steps: Set<Digest> = []
+    private var cachedSteps: Set<Digest> = []
+    private var completedSteps: Set<Digest> = []
     private(set) var warnings = 0
     /// The last step that failed and was not cancelled.
     ///
@@ -285,16 +282,15 @@ struct StepCounts {
     private(set) var failed: VertexProgress?
 
     var total: Int { steps.count }
-    var cached: Int { steps.values.count { $0.isCached } }
-    var completed: Int { steps.values.count { $0.isCompleted } }
+    var cached: Int { cachedSteps.count }
+    var completed: Int { completedSteps.count }
 
     mutating func observe(_ event: BuildEvent) {
         switch event {
         case .vertex(let vertex):
-            var step = steps[vertex.digest] ?? Step()
-            step.isCached = step.isCached || vertex.isCached
-            step.isCompleted = step.isCompleted || vertex.completed != nil
-            steps[vertex.digest] = step
+            steps.insert(vertex.digest)
+            if vertex.isCached { cachedSteps.insert(vertex.digest) }
+            if vertex.completed != nil { completedSteps.insert(vertex.digest) }
             if !vertex.error.isEmpty, vertex.error != BuildError.cancelledMessage { failed = vertex }
         case .warning: warnings += 1
         case .status, .log: break
