@@ -118,7 +118,7 @@ enum ErrorStatus {
     }
 
     /// By BuildKit's convention, the type URL has no host and the value is JSON with the field names of Go's type.
-    static func detail(_ type: String, _ fields: JSONValue.Fields) -> Google_Protobuf_Any {
+    private static func detail(_ type: String, _ fields: JSONValue.Fields) -> Google_Protobuf_Any {
         let encoder = JSONEncoder()
         encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
         return .with {

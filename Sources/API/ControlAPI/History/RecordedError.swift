@@ -23,9 +23,14 @@ enum RecordedError {
         let frames = error.sources.map {
             JSONValue(["Name": name, "File": $0.info.filename, "Line": $0.ranges.first?.start.line ?? Int32(0)])
         }
-        guard !frames.isEmpty else { return status }
         let command: [String] = ["peerbuild"]
-        status.details.append(ErrorStatus.detail(stackType, ["frames": frames, "cmdline": command]))
+        let trace: JSONValue = JSONValue(["frames": frames, "cmdline": command])
+        guard !frames.isEmpty, let stack = try? JSONEncoder().encode(trace) else { return status }
+        status.details.append(
+            .with {
+                $0.typeURL = stackType
+                $0.value = stack
+            })
         return status
     }
 
