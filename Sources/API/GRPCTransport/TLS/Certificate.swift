@@ -15,11 +15,13 @@ final class Certificate {
 
     deinit { X509_free(pointer) }
 
-    /// Reads the first certificate of a PEM file.
-    static func read(_ path: String) -> Certificate? {
-        guard let file = BIO_new_file(path, "r") else { return nil }
+    /// Reads the certificates of a PEM file, in order; none if it cannot be read.
+    static func all(in path: String) -> [Certificate] {
+        // The end of the file leaves an error on this thread's queue.
+        defer { ERR_clear_error() }
+        guard let file = BIO_new_file(path, "r") else { return [] }
         defer { BIO_free(file) }
-        return Certificate(owning: PEM_read_bio_X509(file, nil, nil, nil))
+        return Array(AnyIterator { Certificate(owning: PEM_read_bio_X509(file, nil, nil, nil)) })
     }
 
     /// The Unix time at which it expires.

@@ -48,31 +48,22 @@ package struct CertificateAuthority {
 
     /// Whether a PEM file has a certificate that `init()` did not make.
     package static func hasExternal(in bundlePath: String) -> Bool {
-        let bundle = BIO_new_file(bundlePath, "r")
-        defer {
-            BIO_free(bundle)
-            ERR_clear_error()
-        }
-        while let bundle, let certificate = Certificate(owning: PEM_read_bio_X509(bundle, nil, nil, nil)) {
-            if !certificate.isClusterCA { return true }
-        }
-        return false
+        Certificate.all(in: bundlePath).contains { !$0.isClusterCA }
     }
 
     /// Reads a CA's key, and finds its certificate among those of a PEM file.
     package init(keyPath: String, bundlePath: String) throws(TLSError) {
-        let (keyFile, bundle) = (BIO_new_file(keyPath, "r"), BIO_new_file(bundlePath, "r"))
+        let keyFile = BIO_new_file(keyPath, "r")
         defer {
             BIO_free(keyFile)
-            BIO_free(bundle)
             ERR_clear_error()
         }
         // The callback keeps OpenSSL from asking for a passphrase.
         guard let keyFile, let key = Key(owning: PEM_read_bio_PrivateKey(keyFile, nil, { _, _, _, _ in 0 }, nil)) else {
             throw TLSError(reason: "\(keyPath) is unreadable, or is not an unencrypted key in PEM form")
         }
-        while let bundle, let certificate = Certificate(owning: PEM_read_bio_X509(bundle, nil, nil, nil)) {
-            guard X509_check_private_key(certificate.pointer, key.pointer) == 1 else { continue }
+        for certificate in Certificate.all(in: bundlePath)
+        where X509_check_private_key(certificate.pointer, key.pointer) == 1 {
             self.certificate = certificate
             self.key = key
             return
@@ -117,16 +108,13 @@ package struct CertificateAuthority {
     /// Returns the common name, and the DNS names and then the IP addresses, of the certificate in a PEM file.
     package static func names(in path: String) -> (common: String?, hosts: [String]) {
         defer { ERR_clear_error() }
-        guard let certificate = Certificate.read(path) else { return (nil, []) }
+        guard let certificate = Certificate.all(in: path).first else { return (nil, []) }
         let fields = certificate.fields
         return (fields[.commonName]?.first, fields[.dns, default: []] + certificate.addresses)
     }
 
     /// Returns the Unix second at which the certificate in a PEM file expires; 0 if there is none.
-    package static func expiry(in path: String) -> Int {
-        defer { ERR_clear_error() }
-        return Certificate.read(path)?.expiry ?? 0
-    }
+    package static func expiry(in path: String) -> Int { Certificate.all(in: path).first?.expiry ?? 0 }
 
     /// Returns the CA's own certificate and key.
     package func export() throws(TLSError) -> Issued { try Self.export(certificate, key) }

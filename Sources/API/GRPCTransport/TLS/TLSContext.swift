@@ -193,19 +193,11 @@ package struct CertificateValidity: Sendable, Hashable {
 
     /// Reads the certificates of a PEM file, in order; none if it cannot be read.
     package static func all(in path: String) -> [CertificateValidity] {
-        // The end of the file leaves an error on this thread's queue.
-        defer { ERR_clear_error() }
-        guard let file = BIO_new_file(path, "r") else { return [] }
-        defer { BIO_free(file) }
-        var all: [CertificateValidity] = []
-        while let certificate = PEM_read_bio_X509(file, nil, nil, nil) {
-            defer { X509_free(certificate) }
-            all.append(
-                CertificateValidity(
-                    start: seconds(until: X509_get0_notBefore(certificate)),
-                    end: seconds(until: X509_get0_notAfter(certificate))))
+        Certificate.all(in: path).map { certificate in
+            CertificateValidity(
+                start: seconds(until: X509_get0_notBefore(certificate.pointer)),
+                end: seconds(until: X509_get0_notAfter(certificate.pointer)))
         }
-        return all
     }
 
     private static func seconds(until time: UnsafePointer<ASN1_TIME>?) -> Int {
