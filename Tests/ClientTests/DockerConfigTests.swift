@@ -1,4 +1,5 @@
 internal import Foundation
+internal import Interfaces
 internal import Testing
 
 @testable internal import Client

@@ -112,9 +112,7 @@ struct ReplayCommand: AsyncParsableCommand {
             configuration: RegistryConfiguration(hosts: hosts),
             logger: Logger(label: "peerbuild") { _ in SwiftLogNoOpLogHandler() })
         let credentialSource = ClosureCredentials { host in
-            try await credentials.credentials(forHost: host).map {
-                RegistryCredentials(username: $0.username, secret: $0.secret)
-            }
+            try await credentials.credentials(forHost: host)
         } token: { request in
             credentials.registryToken(forHost: request.host).map { RegistryToken(text: $0) }
         }

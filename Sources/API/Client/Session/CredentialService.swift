@@ -22,8 +22,7 @@ struct CredentialService: Moby_Filesync_V1_Auth.SimpleServiceProtocol {
     private func login(forHost host: String) async throws -> RegistryCredentials? {
         guard serves(host) else { return nil }
         do {
-            let found: DockerConfig.Credentials? = try await logins.credentials(forHost: host, in: config)
-            return found.map { RegistryCredentials(username: $0.username, secret: $0.secret) }
+            return try await logins.credentials(forHost: host, in: config)
         } catch let error as DockerConfigError {
             throw RPCError(code: .unknown, message: error.description)
         }

@@ -1,16 +1,11 @@
 internal import Foundation
 internal import GoFormats
+package import Interfaces
 internal import Tasks
 internal import TextFiles
 
 /// The Docker CLI's registry credentials: `config.json` with `auths`, `credHelpers` and `credsStore`.
 package struct DockerConfig: Sendable, Hashable {
-    package struct Credentials: Sendable, Hashable {
-        /// Empty when `secret` is an identity token.
-        package var username: String
-        package var secret: String
-    }
-
     private struct HelperResponse: Decodable {
         var Username: String
         var Secret: String
@@ -29,8 +24,8 @@ package struct DockerConfig: Sendable, Hashable {
     private static let hubKey = "https://index.docker.io/v1/"
 
     /// The credentials of `DOCKER_AUTH_CONFIG`, which have precedence over helpers and the file.
-    private var overrides: [String: Credentials] = [:]
-    private var auths: [String: Credentials] = [:]
+    private var overrides: [String: RegistryCredentials] = [:]
+    private var auths: [String: RegistryCredentials] = [:]
     private var registryTokens: [String: String] = [:]
     private var helpers: [String: String] = [:]
     private var store: String?
@@ -99,7 +94,7 @@ package struct DockerConfig: Sendable, Hashable {
     }
 
     /// The Docker CLI rejects the whole variable if it has any other field.
-    private static func overrides(in text: String) throws(DockerConfigError) -> [String: Credentials] {
+    private static func overrides(in text: String) throws(DockerConfigError) -> [String: RegistryCredentials] {
         let object = try firstObject(in: Array(text.utf8), path: variable)
         let entries = object.field("auths")?.members ?? []
         guard object.members.allSatisfy({ $0.name.lowercased() == "auths" }),
@@ -107,7 +102,7 @@ package struct DockerConfig: Sendable, Hashable {
         else {
             throw .malformed(path: variable, reason: #"it is not of the form {"auths":{"HOST":{"auth":"BASE64"}}}"#)
         }
-        var found: [String: Credentials] = [:]
+        var found: [String: RegistryCredentials] = [:]
         for entry in entries {
             found[host(of: entry.name)] = try credentials(entry.value, key: entry.name, path: variable)
         }
@@ -116,8 +111,8 @@ package struct DockerConfig: Sendable, Hashable {
 
     private static func credentials(
         _ entry: JSONValue, key: String, path: String
-    ) throws(DockerConfigError) -> Credentials? {
-        if let token = entry.text("identitytoken") { return Credentials(username: "", secret: token) }
+    ) throws(DockerConfigError) -> RegistryCredentials? {
+        if let token = entry.text("identitytoken") { return RegistryCredentials(username: "", secret: token) }
         // `base64` breaks long lines.
         if let auth = entry.text("auth")?.filter({ !$0.isNewline }) {
             guard let data = Data(base64Encoded: auth) else {
@@ -127,12 +122,13 @@ package struct DockerConfig: Sendable, Hashable {
             guard let colon = text.firstIndex(of: ":") else {
                 throw .malformed(path: path, reason: "auths[\"\(key)\"].auth is not the base64 of USER:PASSWORD")
             }
-            return Credentials(username: String(text[..<colon]), secret: String(text[text.index(after: colon)...]))
+            return RegistryCredentials(
+                username: String(text[..<colon]), secret: String(text[text.index(after: colon)...]))
         }
         guard let username = entry.field("username")?.string, let password = entry.field("password")?.string else {
             return nil
         }
-        return Credentials(username: username, secret: password)
+        return RegistryCredentials(username: username, secret: password)
     }
 
     private static func isExact(_ key: String) -> Bool {
@@ -150,7 +146,7 @@ package struct DockerConfig: Sendable, Hashable {
     /// Returns the credentials for a registry host, or nil for anonymous access.
     ///
     /// May run a credential helper.
-    package func credentials(forHost host: String) async throws(DockerConfigError) -> Credentials? {
+    package func credentials(forHost host: String) async throws(DockerConfigError) -> RegistryCredentials? {
         let name = Self.host(of: host)
         if let credentials = overrides[name] { return credentials }
         let server = name == "docker.io" ? Self.hubKey : name
@@ -173,7 +169,9 @@ package struct DockerConfig: Sendable, Hashable {
     /// Runs `docker-credential-NAME get`.
     ///
     /// Returns nil if the helper has no credentials for the server.
-    private static func runHelper(_ helper: String, _ server: String) async throws(DockerConfigError) -> Credentials? {
+    private static func runHelper(
+        _ helper: String, _ server: String
+    ) async throws(DockerConfigError) -> RegistryCredentials? {
         guard helper.utf8.allSatisfy({ $0 != UInt8(ascii: "/") && $0 != 0 }) else {
             throw .helperFailed(helper, reason: "its name is not that of a program in PATH")
         }
@@ -200,7 +198,7 @@ package struct DockerConfig: Sendable, Hashable {
         guard let answer = try? JSONDecoder().decode(HelperResponse.self, from: Data(text.utf8)) else {
             throw .helperFailed(program, reason: "its output is not JSON with Username and Secret")
         }
-        return Credentials(username: answer.Username == tokenUser ? "" : answer.Username, secret: answer.Secret)
+        return RegistryCredentials(username: answer.Username == tokenUser ? "" : answer.Username, secret: answer.Secret)
     }
 }
 
