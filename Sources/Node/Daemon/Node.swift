@@ -173,8 +173,8 @@ package final class Node: Sendable {
             steps.capabilities,
             PortBlocker(
                 settings, peers: peers, steps: steps.containers, memberPorts: sources.memberPorts, logger: logger),
-            ExecutionService(executor: executor, dialer: cluster) { await own.solver.session(of: $0) },
-            ExportServer(exports: sources.exports, cachePush: CachePush(sources.exports), imagePush: sources.imagePush),
+            ExecutionService(executor: executor) { await own.solver.session(of: $0) },
+            ExportServer(exports: sources.exports, imagePush: sources.imagePush),
             SessionServer { await own.solver.session(of: $0) ?? sources.imagePush.session(of: $0) },
             own.contents,
             own.scheduler,

@@ -86,15 +86,13 @@ final class NodeShells: @unchecked Sendable {
             claimServer: claimServer, dialer: dialer, clock: clock, counters: RuntimeCounters(), jobs: jobs,
             logger: logger)
         scheduler = SchedulerShell(executor: executor, dialer: dialer, clock: clock)
-        let dispatcher = Dispatcher(
-            scheduler: scheduler, executor: executor, dialer: dialer, clock: clock,
-            placementTimeout: .zero, jobs: jobs, logger: logger)
+        let dispatcher = Dispatcher(scheduler: scheduler, executor: executor, placementTimeout: .zero, logger: logger)
         solver = SolverShell(
             dispatcher: dispatcher, sources: cache,
             leases: LeaseRenewal(dialer: dialer, interval: LeaseRenewal.defaultInterval, logger: logger), users: users,
             mounts: mounts)
 
-        ExecutionService(executor: executor, dialer: dialer) { _ in nil }.register(in: &services)
+        ExecutionService(executor: executor) { _ in nil }.register(in: &services)
         claimServer.register(in: &services)
         mounts?.register(in: &services)
         services.register(unary: .offer) { [scheduler] request, peer in

@@ -1,6 +1,6 @@
 internal import Admission
 internal import CacheMap
-package import Cluster
+internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import DashboardModel
@@ -12,38 +12,32 @@ package import Logging
 internal import Scheduler
 internal import Solver
 internal import Synchronization
-package import Tasks
+internal import Tasks
 
 /// Places a vertex and runs it there, on this node or a peer.
 package final class Dispatcher: Sendable {
     let scheduler: SchedulerShell
-    let jobs: TaskRegistry
     let executor: Executor
-    let dialer: any PeerDialer
     let logger: Logger
-    let clock: any NodeClock
     let placementTimeout: Duration
     /// Has no queue limit, because the builds and their graphs bound the waiting vertices.
     let admission: Slots
     /// The steps that wait for a node, with the architecture that they need.
     let unplacedSteps = Mutex<[UnplacedStep: Int]>([:])
 
+    var jobs: TaskRegistry { executor.jobs }
+    var dialer: any PeerDialer { executor.dialer }
+    var clock: any NodeClock { executor.clock }
+
     /// A step waits up to `placementTimeout` for a node that can run it.
-    package init(
-        scheduler: SchedulerShell, executor: Executor, dialer: any PeerDialer, clock: any NodeClock,
-        placementTimeout: Duration, jobs: TaskRegistry, logger: Logger
-    ) {
+    package init(scheduler: SchedulerShell, executor: Executor, placementTimeout: Duration, logger: Logger) {
         self.scheduler = scheduler
         self.executor = executor
-        self.dialer = dialer
-        self.clock = clock
         self.logger = logger
         self.placementTimeout = placementTimeout
-        self.jobs = jobs
         admission = Slots(
             count: Self.verticesMax, spare: SlotQueue.spareSlots(beside: Self.verticesMax), extra: Self.verticesMax / 8,
-            waitingMax: .max,
-            clock: clock)
+            waitingMax: .max, clock: executor.clock)
     }
 
     /// Returns the event that tells the solver how the work has ended.

@@ -19,15 +19,12 @@ extension PeerService {
 ///
 /// This happens on a node that holds the layers, so no layer is transferred.
 package struct ContentDigests: NodeComponent {
-    let snapshots: SnapshotStore
     let fetcher: LayerFetcher
-    let integrity: StoreIntegrity
     let disk: GarbageCollector
     let dialer: any PeerDialer
+    var snapshots: SnapshotStore { fetcher.snapshots }
 
     package init(fetcher: LayerFetcher, disk: GarbageCollector, dialer: any PeerDialer) {
-        self.snapshots = fetcher.snapshots
-        self.integrity = fetcher.integrity
         self.disk = disk
         self.dialer = dialer
         self.fetcher = fetcher
@@ -83,7 +80,7 @@ package struct ContentDigests: NodeComponent {
 
     /// Computes the digest for a snapshot whose layers are on this node, at the cost of the current account.
     func digest(ofLocal chain: LayerChain, _ selections: [ContentSelection]) async throws -> Digest {
-        try await integrity.checking { try await Computation.run { try digest(chain, selections) } }
+        try await fetcher.integrity.checking { try await Computation.run { try digest(chain, selections) } }
     }
 
     func digest(_ chain: LayerChain, _ selections: [ContentSelection]) throws -> Digest {

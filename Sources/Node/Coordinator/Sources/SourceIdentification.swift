@@ -183,7 +183,7 @@ struct SourceIdentification: SourceResolver {
             let chain = try await disk.retryingOnDiskFull(progress, for: make)
             guard reader.held.hold(chain.layers.map(\.id)) else { continue }
             do {
-                _ = try await contents.integrity.checking {
+                _ = try await contents.fetcher.integrity.checking {
                     try chain.layers.map { try contents.snapshots.manifest(of: $0.id) }
                 }
                 return chain

@@ -27,8 +27,7 @@ struct BuildParts: Sendable {
         let (settings, cluster, scopes) = (base.settings, base.cluster, base.settings.scopes)
         scheduler = SchedulerShell(executor: steps.executor, dialer: cluster, clock: cluster.clock)
         dispatcher = Dispatcher(
-            scheduler: scheduler, executor: steps.executor, dialer: cluster, clock: cluster.clock,
-            placementTimeout: settings.cluster.placementTimeout, jobs: base.jobs,
+            scheduler: scheduler, executor: steps.executor, placementTimeout: settings.cluster.placementTimeout,
             logger: base.logger)
         contents = ContentDigests(fetcher: cache.fetcher, disk: cache.disk, dialer: cluster)
         let metadata = SourceMetadata(

@@ -35,7 +35,7 @@ package struct Executor: Sendable {
     package let scopeSlots: ScopeSlots
     package let shares: NodeShares
     let claims: ClaimClient
-    let dialer: any PeerDialer
+    package let dialer: any PeerDialer
     let counters: RuntimeCounters
     package let jobs: TaskRegistry
     /// The steps that run under a claim, which other requesters can join.
@@ -50,7 +50,7 @@ package struct Executor: Sendable {
     /// Evicts the steps of other coordinators during a drain.
     package let evictions = StepEvictions()
     let logger: Logger
-    let clock: any NodeClock
+    package let clock: any NodeClock
 
     package init(
         runner: any StepRunner, layers: any LayerStore, records: any RecordProvider, slots: Slots,

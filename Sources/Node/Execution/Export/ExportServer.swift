@@ -16,12 +16,10 @@ typealias ExportResult = Peerbuild_Peer_V1_ExportEvent.OneOf_Event
 /// The server of the `export` service, whose calls stream progress and end with a result or a failure.
 package struct ExportServer: NodeComponent {
     private let exports: PeerExportService
-    private let cachePush: CachePush
     private let imagePush: SavedImagePush
 
-    package init(exports: PeerExportService, cachePush: CachePush, imagePush: SavedImagePush) {
+    package init(exports: PeerExportService, imagePush: SavedImagePush) {
         self.exports = exports
-        self.cachePush = cachePush
         self.imagePush = imagePush
     }
 
@@ -33,7 +31,7 @@ package struct ExportServer: NodeComponent {
     package func serve(_ stream: any PeerStream) async throws {
         switch try await stream.receive(Peerbuild_Peer_V1_ExportCall.self).work {
         case .export(let request): try await exports.serve(request, on: stream)
-        case .cachePush(let request): try await cachePush.serve(request, on: stream)
+        case .cachePush(let request): try await CachePush(exports).serve(request, on: stream)
         case .imagePush(let request): try await imagePush.serve(request, on: stream)
         case nil: throw PeerCallError.malformed("an export without work")
         }

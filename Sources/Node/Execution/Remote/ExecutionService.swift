@@ -28,16 +28,12 @@ package struct ExecutionService: NodeComponent {
     static let prefetchMax = 64
 
     package let executor: Executor
-    let dialer: any PeerDialer
+    var dialer: any PeerDialer { executor.dialer }
     /// Returns the client sessions of this node's own builds for a requester; nil if they have disconnected.
     let clients: @Sendable (Requester) async -> (any StepSession)?
 
-    package init(
-        executor: Executor, dialer: any PeerDialer,
-        clients: @escaping @Sendable (Requester) async -> (any StepSession)?
-    ) {
+    package init(executor: Executor, clients: @escaping @Sendable (Requester) async -> (any StepSession)?) {
         self.executor = executor
-        self.dialer = dialer
         self.clients = clients
     }
 
