@@ -211,10 +211,7 @@ package final class BuildProgress: Sendable {
         return report
     }
 
-    @discardableResult
-    func updateTimeline<Value: Sendable>(_ body: (inout TimelineNotes) -> Value) -> Value {
-        state.withLock { body(&$0.notes) }
-    }
+    func updateTimeline(_ body: (inout TimelineNotes) -> Void) { state.withLock { body(&$0.notes) } }
 
     /// Returns the dashboard's timeline; `summary` has the data from the request.
     func timeline(_ summary: BuildTimeline.Summary) -> BuildTimeline {

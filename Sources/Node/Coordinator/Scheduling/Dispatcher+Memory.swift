@@ -27,7 +27,9 @@ final class MeasuredRuns: Sendable {
 /// Finds a node with enough memory for a step, and learns what the step needs; the shell of `MemoryNeed`.
 extension Dispatcher {
     /// Runs a vertex, and once more on a larger node if it is killed for lack of memory.
-    func runWithEnoughMemory(_ work: Work, among choices: [PlacementConstraints]) async -> SolverEvent {
+    func runWithEnoughMemory(_ work: Work) async -> SolverEvent {
+        let choices: [PlacementConstraints]
+        do { choices = try constraints(of: work) } catch { return .failed(work.id, error) }
         var work = work
         if let largest = await nodeTooSmall(for: work, choices) {
             let needed = "the step needed \(work.memory.requiredBytes >> 20) MiB of memory before"

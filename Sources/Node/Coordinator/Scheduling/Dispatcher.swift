@@ -56,16 +56,12 @@ package final class Dispatcher: Sendable {
             let charge = try await executor.shares.share(of: .vertices, for: work.step.build)
                 .waitForOne(showing: { work.broadcaster.status($0) })
             defer { charge.end() }
-            return try await inScopeSlots(work) { try await admitting(work) { [work] in await self.dispatch(work) } }
+            return try await inScopeSlots(work) {
+                try await admitting(work) { [work] in await self.runWithEnoughMemory(work) }
+            }
         } catch {
             return .failed(work.id, VertexFailure("\(error)"))
         }
-    }
-
-    private func dispatch(_ work: Work) async -> SolverEvent {
-        let choices: [PlacementConstraints]
-        do { choices = try constraints(of: work) } catch { return .failed(work.id, error) }
-        return await runWithEnoughMemory(work, among: choices)
     }
 
     /// Runs the vertex under the first of the `choices` that a node satisfies, after the `firstWait` for such a node.

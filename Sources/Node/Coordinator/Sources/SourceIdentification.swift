@@ -14,6 +14,7 @@ internal import OCI
 internal import Snapshots
 internal import Solver
 internal import Synchronization
+internal import Tasks
 internal import Transfer
 
 /// Resolves sources to cache keys on the coordinator, which has the client's session.
@@ -310,12 +311,8 @@ extension SourceIdentification {
     ) async throws -> [SourceID] {
         let sources = graph.vertices.filter { $0.source?.imageName != nil || Self.repository(of: $0) != nil }
         guard !sources.isEmpty else { return [] }
-        return try await withThrowingTaskGroup(of: [SourceID].self) { group in
-            for vertex in sources {
-                group.addTask { try await authorize(vertex, session: session, progress: progress) }
-            }
-            return try await group.reduce(into: []) { $0 += $1 }
-        }
+        let proofs = try await sources.concurrentMap { try await authorize($0, session: session, progress: progress) }
+        return proofs.flatMap(\.self)
     }
 
     private func authorize(

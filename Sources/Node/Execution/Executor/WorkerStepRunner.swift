@@ -251,7 +251,7 @@ package struct WorkerStepRunner: StepRunner {
             return try await files.execute(file, inputs: inputs, context: context)
         case .merge(let merge): return [try await files.merge(merge, inputs: inputs)]
         case .diff(let diff): return [try await files.diff(diff, inputs: inputs)]
-        case .source(let source) where source.identifier.hasPrefix("git://"):
+        case .source(let source) where source.isGit:
             try await requireSelfTest(forContainer: false, observer)
             return [try await repository(source, at: execution.revision, context)]
         case .source(let source): return [try await image(source, operation, context)]
@@ -282,14 +282,13 @@ package struct WorkerStepRunner: StepRunner {
     private func image(
         _ source: Pb_SourceOp, _ operation: Pb_Op, _ context: OperationContext
     ) async throws -> LayerChain {
-        let prefix = "docker-image://"
-        guard source.identifier.hasPrefix(prefix) else {
+        guard let name = source.imageName else {
             throw OperationError.unsupported("source \"\(source.identifier)\" can only be read by the coordinator")
         }
         let platform =
             operation.hasPlatform && !operation.platform.architecture.isEmpty ? Platform(operation.platform) : .host
         return try await images.fetch(
-            try Reference(parsing: String(source.identifier.dropFirst(prefix.count))), platform: platform,
+            try Reference(parsing: name), platform: platform,
             attributes: try ImageAttributes(attributes: source.attrs),
             credentials: SessionCredentials(context.session, of: context.build),
             isAuthorized: true, progress: context.progress)

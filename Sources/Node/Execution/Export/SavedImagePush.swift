@@ -13,7 +13,7 @@ internal import SwiftProtobuf
 internal import Synchronization
 
 /// Copies saved images to registries, byte for byte, here or through the `export` service.
-package struct SavedImagePush: Sendable {
+package final class SavedImagePush: Sendable {
     /// An upload reports its progress each time that it has sent this much.
     private static let reportBytes: Int64 = 32_000_000
 
@@ -21,12 +21,8 @@ package struct SavedImagePush: Sendable {
     private let dialer: any PeerDialer
     private let index: any SavedImageIndex
     private let blobs: any SavedBlobReader
-    private let delegated: DelegatedSessions = DelegatedSessions()
-
     /// The sessions of the pushes that holders run for this node.
-    private final class DelegatedSessions: Sendable {
-        let sessions: Mutex<[Requester: any StepSession]> = Mutex([:])
-    }
+    private let delegated: Mutex<[Requester: any StepSession]> = Mutex([:])
 
     package init(_ exports: PeerExportService, index: any SavedImageIndex, blobs: any SavedBlobReader) {
         runner = exports.runner
@@ -52,7 +48,7 @@ package struct SavedImagePush: Sendable {
             }
         }
         progress("pushing from node \(dialer.name(of: dialer.selfID))")
-        try await runner.fetcher.charging(push.clientScope) { try await upload(push, egress: [], progress) }
+        try await runner.fetcher.charging(push.clientScope) { try await self.upload(push, egress: [], progress) }
     }
 
     /// Pushes from this node.
@@ -65,7 +61,7 @@ package struct SavedImagePush: Sendable {
         let reported = Mutex<[String: Int64]>([:])
         let writer = ImageWriter(
             loader: runner.loader, registry: runner.registry, credentials: PushCredentials(push: push, egress: egress),
-            blobFetcher: {
+            blobFetcher: { [blobs] in
                 try await blobs.fetch($0, of: image)
                 return true
             },
@@ -95,12 +91,12 @@ package struct SavedImagePush: Sendable {
 
     /// Returns the client's session to the holder that runs its push.
     package func session(of requester: Requester) -> (any StepSession)? {
-        delegated.sessions.withLock { $0[requester] }
+        delegated.withLock { $0[requester] }
     }
 
     func serve(_ message: Peerbuild_Peer_V1_ImagePushRequest, on stream: any PeerStream) async throws {
         let (scope, digest) = (try PeerMessage.scope(message.scope), try PeerMessage.digest(message.digest))
-        try await stream.respond(for: "", span: "push a saved image from a holder") { progress in
+        try await stream.respond(for: "", span: "push a saved image from a holder") { [self] progress in
             let images = try await index.images(in: message.repository, containing: digest, for: scope)
             guard let image = images.first(where: { $0.root.digest == digest }) else {
                 throw BuildError("it does not know the image")
@@ -115,7 +111,7 @@ package struct SavedImagePush: Sendable {
                     dialer: dialer)
             }
             try await runner.fetcher.charging(push.clientScope) {
-                try await upload(push, egress: PeerMessage.egress(message.egress)) { progress(ProgressStatus($0)) }
+                try await self.upload(push, egress: PeerMessage.egress(message.egress)) { progress(ProgressStatus($0)) }
             }
             return .imagePushed(true)
         }
@@ -124,8 +120,8 @@ package struct SavedImagePush: Sendable {
     private func push(_ push: ImagePush, at peer: PeerID, _ progress: (String) -> Void) async throws {
         let session: String = "push-" + UUID().uuidString
         let requester: Requester = .build(BuildID(session))
-        delegated.sessions.withLock { $0[requester] = push.session }
-        defer { delegated.sessions.withLock { $0[requester] = nil } }
+        delegated.withLock { $0[requester] = push.session }
+        defer { delegated.withLock { $0[requester] = nil } }
         let request = Peerbuild_Peer_V1_ImagePushRequest.with {
             $0.scope = push.image.scope.path
             $0.repository = push.image.repository
