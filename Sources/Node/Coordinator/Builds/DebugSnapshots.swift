@@ -70,16 +70,8 @@ final class DebugSnapshots: Sendable {
         }
     }
 
-    /// The layers that other nodes must keep for this build, by node.
-    func awaited(from selfID: PeerID) -> [PeerID: [Digest]] {
-        var layers: [PeerID: [Digest]] = [:]
-        for tree in state.withLock({ Array($0.trees.values) }) {
-            for holder in tree.holders.nodes where holder != selfID {
-                layers[holder, default: []] += tree.chain.layers.map(\.id)
-            }
-        }
-        return layers
-    }
+    /// The snapshots that their holders must keep for this build.
+    var trees: [Assignment.Input] { state.withLock { Array($0.trees.values) } }
 
     /// Fetches a snapshot to this node, where `held` pins it.
     func localTree(_ id: String, in held: LayerPins, _ fetcher: LayerFetcher) async throws -> LayerChain {

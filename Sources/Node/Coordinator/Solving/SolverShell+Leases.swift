@@ -20,15 +20,11 @@ extension SolverShell {
     /// The layers that running builds still need, by the peer that holds them.
     private var neededLayers: [PeerID: Set<Digest>] {
         var layers: [PeerID: Set<Digest>] = [:]
-        for result in solver.neededResults {
-            let chains = result.outputs.layers.map(\.id)
-            for holder in result.holders.nodes where holder != dialer.selfID {
-                layers[holder, default: []].formUnion(chains)
-            }
-        }
-        for client in clients.values {
-            for (holder, trees) in client.debugSnapshots.awaited(from: dialer.selfID) {
-                layers[holder, default: []].formUnion(trees)
+        let results = solver.neededResults.map { ($0.outputs.layers, $0.holders) }
+        let failures = clients.values.flatMap(\.debugSnapshots.trees).map { ($0.chain.layers, $0.holders) }
+        for (needed, holders) in results + failures {
+            for holder in holders.nodes where holder != dialer.selfID {
+                layers[holder, default: []].formUnion(needed.map(\.id))
             }
         }
         return layers
