@@ -53,14 +53,9 @@ struct SBOMScan: Sendable {
     }
 
     private static func trees(of result: BuildResult) throws -> [(id: String, reference: BuildReference)] {
-        let references: (String) -> BuildReference?
-        switch result.references {
-        case .none: return []
-        case .single(let reference): references = { _ in reference }
-        case .platforms(let all): references = { all[$0] }
-        }
+        if case .none = result.references { return [] }
         return try ResultPlatforms(result.metadata).entries.compactMap { entry in
-            references(entry.id).flatMap { $0.isScratch ? nil : (entry.id, $0) }
+            result.nonEmptyReference(for: entry.id).map { (entry.id, $0) }
         }
     }
 
@@ -68,9 +63,7 @@ struct SBOMScan: Sendable {
         var query = SourceQuery(Pb_SourceOp(image: request.generator), platform: platform)
         query.resolveMode = resolveMode
         let title = "resolve image config for \(query.source.identifier)"
-        let found = try await build.progress.around(title) { [build, query] vertex in
-            try await build.resolve(query, shownBy: vertex)
-        }
+        let found = try await build.resolve(query, showing: title)
         let config: ImageConfig
         do { config = try JSONDecoder().decode(ImageConfig.self, from: Data(found.config)) } catch {
             throw BuildError("scanner \(request.generator) has no readable image config: \(error)")

@@ -177,3 +177,14 @@ extension Build {
         }
     }
 }
+
+extension BuildResult {
+    /// Returns the reference for a platform id; nil if there is none or it is scratch.
+    func nonEmptyReference(for platform: String) -> BuildReference? {
+        switch references {
+        case .none: nil
+        case .single(let reference): reference.isScratch ? nil : reference
+        case .platforms(let all): all[platform].flatMap { $0.isScratch ? nil : $0 }
+        }
+    }
+}

@@ -15,6 +15,11 @@ extension Build {
         try await untilStopped { try await self.resolve(query, policies: policies, shownBy: nil) }
     }
 
+    /// Resolves a source in a vertex of its own with this name.
+    func resolve(_ query: SourceQuery, showing name: String) async throws -> ResolvedSource {
+        try await progress.around(name) { try await self.resolve(query, shownBy: $0) }
+    }
+
     /// Applies the source policies and resolves a source.
     ///
     /// Waits are shown in the vertex `shownBy`.

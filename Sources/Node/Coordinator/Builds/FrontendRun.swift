@@ -140,11 +140,7 @@ private final class Environment: FrontendEnvironment {
     }
 
     func modificationTime(of source: Pb_SourceOp, logName: String) async throws -> Int64? {
-        try await inPool {
-            try await build.progress.around(logName) { [build] vertex in
-                try await build.resolve(SourceQuery(source), shownBy: vertex).modified
-            }
-        }
+        try await inPool { try await build.resolve(SourceQuery(source), showing: logName).modified }
     }
 
     func newestFileTime(in definition: Pb_Definition) async throws -> Int64? {
@@ -195,11 +191,7 @@ private final class Environment: FrontendEnvironment {
         if let known = resolved.withLock({ $0[key] }) { return known }
         let found: ResolvedSource
         do {
-            found = try await inPool {
-                try await build.progress.around(logName) { [build] vertex in
-                    try await build.resolve(query, shownBy: vertex)
-                }
-            }
+            found = try await inPool { try await build.resolve(query, showing: logName) }
         } catch let error as BuildError {
             denials.withLock { $0 += error.denyMessages }
             throw error

@@ -89,13 +89,7 @@ struct ProvenanceWriter: Sendable {
         let capture = await capture(isModeMax: options.mode == .max)
         var known: [String: (facts: ProvenanceCapture, reference: BuildReference)] = [:]
         for entry in platforms {
-            let reference: BuildReference? =
-                switch result.references {
-                case .none: nil
-                case .single(let reference): reference
-                case .platforms(let references): references[entry.id]
-                }
-            guard let reference, !reference.isScratch else { continue }
+            guard let reference = result.nonEmptyReference(for: entry.id) else { continue }
             let others = result.isMultiPlatform ? platforms.map(\.platform) : []
             known[entry.id] = (facts(of: reference, in: result, for: entry.platform, of: others, capture), reference)
         }
