@@ -48,17 +48,11 @@ package final class ContextReplicator: NodeComponent {
     /// In bytes per second.
     static let checkoutRateMin: Int64 = 50 << 20
 
-    private struct Entry {
-        var layer: LayerDescriptor
-        var sequence: UInt64
-    }
-
     private typealias Sync = (layer: LayerDescriptor, holder: PeerID)
 
     private struct State {
-        var entries: [Digest: Entry] = [:]
-        var syncs: [Digest: (sync: Sync, sequence: UInt64)] = [:]
-        var lastSequence: UInt64 = 0
+        var entries: BoundedCache<Digest, LayerDescriptor> = BoundedCache(capacity: ContextReplicator.entriesMax)
+        var syncs: BoundedCache<Digest, Sync> = BoundedCache(capacity: ContextReplicator.syncsMax)
         var pulls = 0
     }
 
@@ -152,9 +146,8 @@ package final class ContextReplicator: NodeComponent {
     private func fetch(
         _ layer: LayerDescriptor, from holder: PeerID, in held: LayerPins, timeout: Duration
     ) async throws {
-        let reading = SnapshotSelection(tree: Assignment.Input(chain: LayerChain([layer]), holders: [.node(holder)]))
         try await withTimeout(timeout, orThrow: PeerCallError.timedOut(.layer, holder)) { [fetcher] in
-            _ = try await fetcher.hold(reading, in: held)
+            try await fetcher.hold(LayerChain([layer]), from: [.node(holder)], in: held)
         }
     }
 
@@ -233,7 +226,7 @@ package final class ContextReplicator: NodeComponent {
         let owner = owner(of: source)
         guard owner != dialer.selfID else {
             if let layer { record((layer, owner), of: source) }
-            return state.withLock { $0.syncs[source]?.sync }
+            return state.withLock { $0.syncs[source] }
         }
         let request = Peerbuild_Peer_V1_ContextRequest.with {
             $0.directory = Data(source.bytes)
@@ -243,22 +236,13 @@ package final class ContextReplicator: NodeComponent {
         return response.hasSynced ? (try PeerMessage.layer(response.synced), PeerID(rawValue: response.holder)) : nil
     }
 
-    private func record(_ sync: Sync, of source: Digest) {
-        state.withLock { state in
-            state.lastSequence += 1
-            state.syncs[source] = (sync, state.lastSequence)
-            guard state.syncs.count > Self.syncsMax else { return }
-            if let oldest = state.syncs.min(by: { $0.value.sequence < $1.value.sequence }) {
-                state.syncs[oldest.key] = nil
-            }
-        }
-    }
+    private func record(_ sync: Sync, of source: Digest) { state.withLock { $0.syncs[source] = sync } }
 
     // MARK: Replica side
 
     /// This node's replica of a directory, if it has one.
     func replica(of directory: Digest) -> LayerDescriptor? {
-        state.withLock { $0.entries[directory]?.layer }.flatMap { snapshots.contains($0.id) ? $0 : nil }
+        state.withLock { $0.entries[directory] }.flatMap { snapshots.contains($0.id) ? $0 : nil }
     }
 
     package func register(in services: inout PeerServiceRegistry) {
@@ -272,7 +256,7 @@ package final class ContextReplicator: NodeComponent {
         var response = Peerbuild_Peer_V1_ContextResponse()
         if let layer = replica(of: directory) { response.replica = PeerMessage.layer(layer) }
         if request.hasSynced { record((try PeerMessage.layer(request.synced), peer), of: directory) }
-        if let sync = state.withLock({ $0.syncs[directory]?.sync }) {
+        if let sync = state.withLock({ $0.syncs[directory] }) {
             response.synced = PeerMessage.layer(sync.layer)
             response.holder = sync.holder.rawValue
         }
@@ -302,19 +286,9 @@ package final class ContextReplicator: NodeComponent {
         defer { state.withLock { $0.pulls -= 1 } }
         let held = LayerPins(snapshots)
         defer { held.release() }
-        let tree = Assignment.Input(chain: LayerChain([layer]), holders: [.node(coordinator)])
-        _ = try await fetcher.forReplication.hold(SnapshotSelection(tree: tree), in: held)
+        try await fetcher.forReplication.hold(LayerChain([layer]), from: [.node(coordinator)], in: held)
     }
 
     /// Makes a layer of this node the answer to queries for a directory.
-    func keep(_ layer: LayerDescriptor, of directory: Digest) {
-        state.withLock { state in
-            state.lastSequence += 1
-            state.entries[directory] = Entry(layer: layer, sequence: state.lastSequence)
-            guard state.entries.count > Self.entriesMax else { return }
-            if let oldest = state.entries.min(by: { $0.value.sequence < $1.value.sequence }) {
-                state.entries[oldest.key] = nil
-            }
-        }
-    }
+    func keep(_ layer: LayerDescriptor, of directory: Digest) { state.withLock { $0.entries[directory] = layer } }
 }
