@@ -74,11 +74,7 @@ struct SortedMembers: Sendable {
     }
 
     private func position(of id: PeerID) -> (index: Int, isFound: Bool) {
-        var (low, high) = (0, ids.count)
-        while low < high {
-            let middle = (low + high) / 2
-            if ids[middle] < id { low = middle + 1 } else { high = middle }
-        }
-        return (low, low < ids.count && ids[low] == id)
+        let index: Int = ids.partitioningIndex { $0 >= id }
+        return (index, index < ids.count && ids[index] == id)
     }
 }

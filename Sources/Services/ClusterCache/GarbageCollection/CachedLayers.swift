@@ -201,21 +201,17 @@ package struct CachedLayers: Sendable {
             for holder in entry.keepers { wanted[holder, default: []].append(layer) }
         }
         let calls = PeerClient(dialer: dialer)
-        return await withTaskGroup(of: Set<Digest>.self) { group in
-            for (holder, layers) in wanted {
-                group.addTask {
-                    var kept: Set<Digest> = []
-                    for start in stride(from: 0, to: layers.count, by: PeerMessage.layersMax) {
-                        let some = Array(layers[start..<min(layers.count, start + PeerMessage.layersMax)])
-                        // Stop at the first call that the holder does not answer.
-                        guard let answer = try? await calls.lease(some, at: holder) else { break }
-                        kept.formUnion(answer)
-                    }
-                    return kept
-                }
+        let leased: [Set<Digest>] = await Array(wanted).concurrentMap { holder, layers -> Set<Digest> in
+            var kept: Set<Digest> = []
+            for start in stride(from: 0, to: layers.count, by: PeerMessage.layersMax) {
+                let some = Array(layers[start..<min(layers.count, start + PeerMessage.layersMax)])
+                // Stop at the first call that the holder does not answer.
+                guard let answer = try? await calls.lease(some, at: holder) else { break }
+                kept.formUnion(answer)
             }
-            return await group.reduce(into: []) { $0.formUnion($1.map(\.hex)) }
+            return kept
         }
+        return Set(leased.joined().map(\.hex))
     }
 }
 

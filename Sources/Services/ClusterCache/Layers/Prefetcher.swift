@@ -82,9 +82,8 @@ package final class Prefetcher: Sendable {
         }
         for selection in selections {
             preempted += await preempt(to: selection.tree.chain.layers.map(\.id))
-            let tally = TransferStats()
-            _ = try await TransferStats.$current.withValue(tally) { try await foreground.hold(selection, in: held) }
-            record(tally.value, of: selection.tree.chain)
+            let (_, moved) = try await TransferStats.counting { try await foreground.hold(selection, in: held) }
+            record(moved, of: selection.tree.chain)
         }
     }
 
