@@ -23,7 +23,6 @@ package struct ReplicaReceiver: NodeComponent {
     private let stores: NodeStores
     private let records: RecordIndex
     private let fetcher: LayerFetcher
-    private let disk: GarbageCollector
     private let cluster: ClusterShell
     private let digests: CacheMapShell
 
@@ -33,7 +32,6 @@ package struct ReplicaReceiver: NodeComponent {
         self.stores = stores
         self.records = records
         self.fetcher = fetcher.forReplication
-        disk = fetcher.disk
         self.cluster = cluster
         self.digests = digests
     }
@@ -106,14 +104,14 @@ package struct ReplicaReceiver: NodeComponent {
         guard bytesMax <= 0 || missing.totalBytes <= bytesMax else {
             throw VertexFailure("it lacks \(missing.totalBytes) bytes, more than the result is worth")
         }
-        guard await disk.reclaimSpace(forReplicaOf: missing.totalBytes) else {
+        guard await fetcher.disk.reclaimSpace(forReplicaOf: missing.totalBytes) else {
             throw VertexFailure("it is out of disk space")
         }
         for chain in chains {
             try await fetcher.hold(chain, from: [.node(source)], in: held)
         }
         // The blobs are optional, because an export can fetch a missing one elsewhere.
-        for blob in missing.compactMap(\.blob) where await disk.reclaimSpace(forReplicaOf: blob.size) {
+        for blob in missing.compactMap(\.blob) where await fetcher.disk.reclaimSpace(forReplicaOf: blob.size) {
             _ = try await fetcher.blobs.fetchFromPeers(blob, holders: [source])
         }
         return missing.totalBytes
