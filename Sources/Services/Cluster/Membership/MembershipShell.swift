@@ -7,8 +7,7 @@ package import Wire
 
 /// The shell of the membership protocol: it feeds it datagrams, timers and streams, and performs its effects.
 ///
-/// It runs on the event loop of the peer links, so a datagram is handled and answered without another thread. Nodes and
-/// the gossip benchmark share it.
+/// It runs on the event loop of the peer links, so a datagram is handled and answered without another thread.
 package actor MembershipShell {
     /// An output of the protocol for the rest of the node.
     package enum Output: Sendable {
@@ -49,8 +48,6 @@ package actor MembershipShell {
     /// Counts while the machine runs, unlike `ContinuousClock`.
     private let awakeSince = SuspendingClock.now
     private var hasLeft = false
-    private var answers: [UInt64: CheckedContinuation<[UInt8]?, Never>] = [:]
-    private var answerCount: UInt64 = 0
     private var leaving: [CheckedContinuation<Void, Never>] = []
 
     package nonisolated var unownedExecutor: UnownedSerialExecutor { links.unownedExecutor }
@@ -117,7 +114,7 @@ package actor MembershipShell {
         case .connect(let token, let address, _, let within): connect(token, address, within)
         case .exchange(let id, let address, let peer, let message):
             jobs.start { await self.exchange(id, address, peer, message) }
-        case .answerExchange(let token, let answer): answers.removeValue(forKey: token)?.resume(returning: answer)
+        case .answerExchange: break
         case .report(let change): report(change)
         case .notice(let notice): forward(notice)
         case .deliver(let bytes, let peer): output(.event(.delivered(bytes, peer)))
@@ -278,15 +275,11 @@ package actor MembershipShell {
     /// Serves a member's push/pull.
     package func serveExchange(_ stream: any PeerStream) async throws {
         guard let message = try await stream.receive() else { return }
-        let answer: [UInt8]? = await withCheckedContinuation { continuation in
-            answerCount += 1
-            answers[answerCount] = continuation
-            handle(.exchangeRequested(token: answerCount, message))
+        var answer: [UInt8]?
+        for effect in membership.handle(.exchangeRequested(token: 0, message), at: now) {
+            if case .answerExchange(_, let bytes) = effect { answer = bytes } else { apply(effect) }
         }
-        guard let answer else {
-            stream.reset()
-            return
-        }
+        guard let answer else { return stream.reset() }
         try await stream.send(answer)
         await stream.finish()
     }
