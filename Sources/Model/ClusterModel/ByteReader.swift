@@ -1,3 +1,4 @@
+package import OCI
 internal import Varints
 
 /// A failure to decode a peer message.
@@ -108,6 +109,12 @@ package struct ByteReader: Sendable {
         guard !block.contains(where: { $0 < 0x20 || $0 == 0x7F }), let text = String(validating: block, as: UTF8.self)
         else { throw .invalid(field: field) }
         return text
+    }
+
+    /// Reads the bytes of a digest.
+    package mutating func readDigest() throws(CodecError) -> Digest {
+        guard let digest = Digest(bytes: try read(count: Digest.byteCount)) else { throw .truncated }
+        return digest
     }
 
     /// Reads a host and a port.

@@ -14,11 +14,6 @@ extension ByteWriter {
 }
 
 extension ByteReader {
-    mutating func readDigest() throws -> Digest {
-        guard let digest = Digest(bytes: try read(count: Digest.byteCount)) else { throw CodecError.truncated }
-        return digest
-    }
-
     /// The default limit keeps sums of seconds and of sizes from overflowing.
     mutating func readNumber(limit: Int64 = 1 << 42) throws -> Int64 {
         let number = try read(UInt64.self)

@@ -92,11 +92,6 @@ extension ByteWriter {
 }
 
 extension ByteReader {
-    mutating func readDigest() throws -> Digest {
-        guard let digest = Digest(bytes: try read(count: Digest.byteCount)) else { throw CodecError.truncated }
-        return digest
-    }
-
     mutating func readBranch() throws -> BranchID { BranchID(key: try readDigest(), number: try read()) }
 
     mutating func readLayer() throws -> LayerDescriptor {
