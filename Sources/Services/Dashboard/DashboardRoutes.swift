@@ -4,6 +4,7 @@ internal import DashboardModel
 package import HTTPServing
 package import Interfaces
 internal import OCI
+internal import Tasks
 
 /// Serves the dashboard's files, its event stream and builds from the history.
 package struct DashboardRoutes: Sendable {
@@ -118,16 +119,13 @@ package struct DashboardRoutes: Sendable {
     }
 
     private func log(_ build: String, _ step: String, to stream: ResponseStream) async throws {
-        try await withThrowingTaskGroup(of: Void.self) { group in
-            defer { group.cancelAll() }
-            group.addTask { try await records.log(of: build, step: step) { try await stream.write($0) } }
-            group.addTask {
-                while true {
-                    try await Task.sleep(for: Self.keepaliveInterval)
-                    try await stream.write([0])
-                }
+        try await firstToEnd {
+            try await records.log(of: build, step: step) { try await stream.write($0) }
+        } or: {
+            while true {
+                try await Task.sleep(for: Self.keepaliveInterval)
+                try await stream.write([0])
             }
-            try await group.next()
         }
     }
 }

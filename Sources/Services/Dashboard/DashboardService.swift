@@ -53,12 +53,11 @@ package final class DashboardService: NodeComponent {
     private func serve(_ stream: any PeerStream) async throws {
         switch try await stream.receive(Peerbuild_Peer_V1_LiveRequest.self, timeout: Self.requestTimeout).request {
         case .watch:
-            try await withThrowingTaskGroup(of: Void.self) { group in
-                defer { group.cancelAll() }
-                group.addTask { try await self.own.watch { try await stream.send($0) } }
+            try await firstToEnd {
+                try await self.own.watch { try await stream.send($0) }
+            } or: {
                 // The peer sends nothing more. An end or a reset means that it has no viewers left.
-                group.addTask { _ = try await stream.receive() }
-                try await group.next()
+                _ = try await stream.receive()
             }
         case .address:
             let address = builds.links.own?.address ?? ""
