@@ -11,19 +11,15 @@ struct MountName: Hashable, Sendable {
     /// The id by which steps refer to the mount.
     var id: String
     var scope: CacheScope
+}
 
+extension MountName {
     /// A revocation changes the key, so that no branch on any node brings the earlier files back.
     init(id: String, rootKey: Digest, scope: CacheScope, revocation: Int64) {
         let key = scope.storageKey(rootKey)
         self.init(
             key: revocation > 0 ? Digest.of(Array("revocation \(revocation) ".utf8) + key.bytes) : key, id: id,
             scope: scope)
-    }
-
-    init(key: Digest, id: String, scope: CacheScope) {
-        self.key = key
-        self.id = id
-        self.scope = scope
     }
 }
 

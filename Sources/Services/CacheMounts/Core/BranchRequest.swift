@@ -36,15 +36,13 @@ struct BranchRequest: Sendable {
 
 /// What a step has learned about the branches elsewhere, and what it has tried.
 struct BranchSearch: Sendable {
-    enum Depth: Int, Comparable, Sendable {
+    enum Depth: Comparable, Sendable {
         /// Nobody was asked.
         case local
         /// The nodes that have written last, for any project and for the step's.
         case likely
         /// All holders, and the bucket's current index.
         case all
-
-        static func < (left: Depth, right: Depth) -> Bool { left.rawValue < right.rawValue }
     }
 
     private struct Attempt: Hashable, Sendable {

@@ -23,6 +23,8 @@ extension BranchTable {
         var depth = 0
 
         var offer: BranchOffer? { if case .offer(let offer) = place { offer } else { nil } }
+        /// The branch, if the state is a directory on this node.
+        var directory: Branch? { if case .directory(let branch) = place { branch } else { nil } }
     }
 
     /// The assumed rate at which a snapshot becomes a directory, in bytes per millisecond.
@@ -69,9 +71,7 @@ extension BranchTable {
         case .join: return take(best, for: request, skipping: nil, &search, at: now)
         case .move(let node): return .move(node)
         case .wait(let limit):
-            if case .directory(let branch) = best.place,
-                !branch.holders.contains(where: { $0.build == request.user.build })
-            {
+            if let branch = best.directory, !isHeld(best, by: request.user.build) {
                 update(branch.id) { $0.isContended = true }
             }
             if limit.map({ waited < $0 }) ?? true {
@@ -147,13 +147,8 @@ extension BranchTable {
 
     /// Whether a state may have outputs of other sources than those of the step, or of a later one that it runs again for.
     private func mayHaveOtherOutputs(_ option: Option, for request: BranchRequest, _ search: BranchSearch) -> Bool {
-        var directory: BranchID?
-        switch option.place {
-        case .empty: return false
-        case .directory(let branch): directory = branch.id
-        case .offer: break
-        }
-        if search.avoids(option.history, directory: directory) { return true }
+        if case .empty = option.place { return false }
+        if search.avoids(option.history, directory: option.directory?.id) { return true }
         guard !request.requirements.emptied.isEmpty, request.requirements.required.isEmpty else { return false }
         return option.history.head != nil && option.history.builds.entries.map(\.key) != [request.user.build]
     }
@@ -215,8 +210,7 @@ extension BranchTable {
     }
 
     private func isHeld(_ option: Option, by build: UInt64) -> Bool {
-        guard case .directory(let branch) = option.place else { return false }
-        return branch.holders.contains { $0.build == build }
+        option.directory?.holders.contains { $0.build == build } ?? false
     }
 
     /// Whether no other node can have anything better, unless another build has used the mount at the same time.
