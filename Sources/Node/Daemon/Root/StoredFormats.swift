@@ -22,8 +22,8 @@ struct StoredFormats {
     private static let kinds: [Kind] = [
         Kind(directory: "history/builds", header: [HistoryEntry.newestVersion]),
         Kind(
-            directory: "cache-mounts", namePrefix: MountDirectories.stateFilePrefix,
-            header: [MountDirectories.stateFormat]),
+            directory: "cache-mounts", namePrefix: BranchStateFile.prefix,
+            header: [BranchStateFile.format]),
         Kind(directory: "maps", header: ReplicatedMaps.fileHeader),
     ]
 

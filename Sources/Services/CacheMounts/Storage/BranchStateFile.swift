@@ -8,11 +8,13 @@ internal import Transfer
 /// The file `state-KEY-NUMBER` with a branch's record, whose extended attributes hold its usage for `du`.
 ///
 /// It is rewritten in place, which keeps those attributes. A checksum shows whether a power loss has torn it.
-struct BranchStateFile: Sendable {
-    static let prefix = "state-"
+package struct BranchStateFile: Sendable {
+    /// The start of the name of a state file.
+    package static let prefix = "state-"
     /// The prefix of the file with the `SourceHistory` of a directory whose snapshot may be older.
     private static let sourcesPrefix: String = "sources-"
-    static let format: UInt8 = 3
+    /// The first byte of a state file.
+    package static let format: UInt8 = 3
     private static let bytesMax = 1 << 20
     /// The attribute in which version 0.2.0 kept the state.
     private static let formerAttribute = UserNamespace.attributePrefix + "mount"
@@ -123,11 +125,4 @@ struct BranchStateFile: Sendable {
             generation: generation.stamp)
         return BranchRecord(mount: mount, directory: history)
     }
-}
-
-extension MountDirectories {
-    /// The start of the name of a state file.
-    package static var stateFilePrefix: String { BranchStateFile.prefix }
-    /// The first byte of a state file.
-    package static var stateFormat: UInt8 { BranchStateFile.format }
 }
