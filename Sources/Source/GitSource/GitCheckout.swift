@@ -140,7 +140,7 @@ struct GitCheckout: Sendable {
     private static func isLocal(_ url: String, in tree: String) -> Bool {
         let first = url.unicodeScalars.prefix { $0 != "/" }
         return !first.contains(":")
-            || ["", ".git", ".bundle"].contains { fileType(of: tree + "/" + String(first) + $0) != nil }
+            || ["", ".git", ".bundle"].contains { stat.of(tree + "/" + String(first) + $0) != nil }
     }
 
     /// Returns the directory of a submodule that git has checked out; nil if the path has `..` or a symbolic link.
@@ -148,18 +148,13 @@ struct GitCheckout: Sendable {
         var directory = tree
         for part in path.unicodeScalars.split(separator: "/").map({ String($0) }) {
             directory += "/" + part
-            guard part != ".", part != "..", fileType(of: directory) == S_IFDIR else { return nil }
+            guard part != ".", part != "..", stat.of(directory)?.isDirectory == true else { return nil }
         }
         // No commit can contain this name.
         return directory != tree && isRegularFile(directory + "/.git") ? directory : nil
     }
 
-    private static func isRegularFile(_ path: String) -> Bool { fileType(of: path) == S_IFREG }
-
-    private static func fileType(of path: String) -> mode_t? {
-        var status = stat()
-        return lstat(path, &status) == 0 ? status.st_mode & S_IFMT : nil
-    }
+    private static func isRegularFile(_ path: String) -> Bool { stat.of(path)?.isRegularFile == true }
 
     /// Moves a subdirectory of the checkout to the root, and removes the rest.
     ///

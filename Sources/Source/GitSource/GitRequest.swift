@@ -109,11 +109,7 @@ package struct GitRequest: Sendable, Hashable {
 
     /// Resolves `.`, `..` and repeated slashes in a path.
     static func cleaned(_ text: String) -> String {
-        var parts: [String] = []
-        for part in text.unicodeScalars.split(separator: "/").map({ String($0) }) where part != "." {
-            if part == ".." { _ = parts.popLast() } else { parts.append(part) }
-        }
-        return parts.joined(separator: "/")
+        String(GoPath.rooted(text).unicodeScalars.dropFirst())
     }
 
     /// Whether the request selects the object by id instead of by ref.
@@ -162,6 +158,6 @@ extension GitRemote {
     fileprivate var path: String {
         let text: String =
             URLParts(scpLike: url)?.path ?? String(URLParts(url).path.unicodeScalars.prefix { $0 != "?" && $0 != "#" })
-        return "/" + GitRequest.cleaned(text.removingPercentEncoding ?? text)
+        return GoPath.rooted(text.removingPercentEncoding ?? text)
     }
 }
