@@ -30,9 +30,8 @@ final class FileOperationRun {
     private var copied: [ObjectIdentifier: CopiedContents] = [:]
     /// The source layers of copies.
     private var pinned: [Digest] = []
-    /// The index of the running action; `current` is the snapshot that it modifies.
+    /// The index of the running action, whose snapshot is already in `results`.
     private(set) var position = 0
-    private var current: ActiveSnapshot?
 
     /// The index of the last action that may write the content of a file; -1 if there is none.
     private let lastWriter: Int
@@ -89,10 +88,8 @@ final class FileOperationRun {
         for (number, action) in op.actions.enumerated() {
             position = number
             let work = try writable(action.input)
-            current = work
-            try perform(action, in: work)
             results.append(.work(work))
-            current = nil
+            try perform(action, in: work)
             guard action.output >= 0 else { continue }
             while outputs.count <= Int(action.output) { outputs.append(nil) }
             outputs[Int(action.output)] = try commit(number)
@@ -102,9 +99,7 @@ final class FileOperationRun {
 
     /// Commits the results of all actions up to and including a failed one; nil marks an action without a result.
     func commitPartialResults() -> [LayerChain?] {
-        if let current { results.append(.work(current)) }
-        current = nil
-        return op.actions.indices.map { number in
+        op.actions.indices.map { number in
             guard results.indices.contains(number) else { return nil }
             if case .consumed = results[number] { return nil }
             return try? commit(number)
