@@ -51,12 +51,16 @@ final class StepRouter: Sendable {
         let local = HostNetwork.addresses()
         blocked = Mutex((ports, local))
         uplink = UserNamespace.current.map { _ in RootlessUplink(of: router, hasIPv6: scripts.hasIPv6, ip: ip) }
-        let rules = [RouterScripts.routerRules] + RouterScripts.blockingRules(addresses: settings.blockedAddresses)
-        if uplink != nil {
+        var rules = [RouterScripts.routerRules] + RouterScripts.blockingRules(addresses: settings.blockedAddresses)
+        if uplink != nil { rules.append(RootlessUplink.rules) }
+        let route: () throws -> Void = { [rules] in
             try router.run {
                 try HostNetwork.forward(v6: scripts.hasIPv6)
-                try nft.run(rules + [RootlessUplink.rules] + Self.blockingRules(ports, local))
+                try nft.run(rules + Self.blockingRules(ports, local))
             }
+        }
+        guard uplink == nil else {
+            try route()
             return
         }
         do {
@@ -64,12 +68,7 @@ final class StepRouter: Sendable {
             let hiding = BlockingThread.begin { Result<String, any Error> { try nft.run(scripts.hostRules) } }
             let opening = BlockingThread.begin { [self] in openFirewall() }
             let limiting = BlockingThread.begin { [forwarding] in Result<Void, any Error> { try forwarding.start() } }
-            let routing = Result<Void, any Error> {
-                try router.run {
-                    try HostNetwork.forward(v6: scripts.hasIPv6)
-                    try nft.run(rules + Self.blockingRules(ports, local))
-                }
-            }
+            let routing = Result<Void, any Error> { try route() }
             _ = opening.wait()
             let limited: Result<Void, any Error> = limiting.wait()
             _ = try hiding.wait().get()
@@ -102,12 +101,9 @@ final class StepRouter: Sendable {
             let scripts = RouterScripts(id: id, range: range, mtu: mtu, hasIPv6: hasIPv6)
             do {
                 let router = try NetworkNamespace.make()
-                if isRootless {
-                    try router.run { _ = try ip.run(scripts.routerAddresses) }
-                    return (router, scripts)
-                }
-                try router.run { _ = try ip.run(scripts.routerLinks(host: host.path)) }
-                try ip.run(scripts.hostLinks)
+                let links: [String] = isRootless ? scripts.routerAddresses : scripts.routerLinks(host: host.path)
+                try router.run { _ = try ip.run(links) }
+                if !isRootless { try ip.run(scripts.hostLinks) }
                 return (router, scripts)
             } catch {
                 // The veth link disappears with the router's namespace.
