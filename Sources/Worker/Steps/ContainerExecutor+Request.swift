@@ -63,10 +63,7 @@ extension ContainerExecutor {
         else { throw OperationError.invalid("an exec op needs a mount with destination /") }
         // SSH mounts without a destination get a default one later, so keep them.
         let others = op.mounts.filter { !StepMounts.components($0.dest).isEmpty || $0.mountType == .ssh }
-        let sorted = others.enumerated().sorted {
-            let depths = (StepMounts.components($0.element.dest).count, StepMounts.components($1.element.dest).count)
-            return depths.0 != depths.1 ? depths.0 < depths.1 : $0.offset < $1.offset
-        }.map(\.element)
+        let sorted = others.sorted { StepMounts.components($0.dest).count < StepMounts.components($1.dest).count }
         var request = Request(
             op: op, root: root, mounts: sorted, resources: resources, inputs: inputs,
             devices: try devices(of: op, context), context: context, share: share)
@@ -108,12 +105,9 @@ extension ContainerExecutor {
     private func withoutMissingAgents(_ mounts: [Pb_Mount], _ context: OperationContext) async throws -> [Pb_Mount] {
         var kept: [Pb_Mount] = []
         for mount in mounts {
-            if mount.mountType == .ssh {
-                let exists = try await context.session?.hasSSHAgent(mount.sshopt.agentID) ?? false
-                if !exists, !mount.sshopt.optional {
-                    throw OperationError.sshAgentNotFound(id: mount.sshopt.agentID)
-                }
-                if !exists { continue }
+            if mount.mountType == .ssh, try await context.session?.hasSSHAgent(mount.sshopt.agentID) != true {
+                guard mount.sshopt.optional else { throw OperationError.sshAgentNotFound(id: mount.sshopt.agentID) }
+                continue
             }
             kept.append(mount)
         }

@@ -11,8 +11,6 @@ struct ActiveUnpacks: Sendable {
     }
 
     /// How long a pull that has its blob waits for another one, whose own source may have stalled.
-    let timeout: Duration
+    var timeout: Duration = .seconds(10)
     let locks = KeyedLock<Key>()
-
-    init(timeout: Duration = .seconds(10)) { self.timeout = timeout }
 }

@@ -194,21 +194,21 @@ private final class Forwarder: Sendable {
 
     /// Runs `body` in a task, which is cancelled when the proxy stops, and blocks until it has ended.
     private func wait<Value: Sendable>(_ body: @escaping @Sendable () async throws -> Value) throws -> Value {
-        let (result, done) = (Promise<Result<Value, any Error>>(), DispatchSemaphore(value: 0))
+        let (result, done) = (Promise<Value>(), DispatchSemaphore(value: 0))
         Task { [stopped] in
             do {
                 let value = try await firstToEnd(body) {
                     try await stopped.value
                     throw CancellationError()
                 }
-                result.fulfil(.success(value))
+                result.fulfil(value)
             } catch {
-                result.fulfil(.failure(error))
+                result.fail(error)
             }
             done.signal()
         }
         done.wait()
         guard let outcome = result.outcome else { throw CancellationError() }
-        return try outcome.get().get()
+        return try outcome.get()
     }
 }

@@ -239,7 +239,7 @@ final class StepMounts {
     }
 
     private func addBind(_ mount: Pb_Mount, hasNested: Bool) throws {
-        var source: String
+        let top: String
         let isView = mount.readonly && !hasNested
         if isView {
             let chain = try input(mount)
@@ -247,12 +247,11 @@ final class StepMounts {
             views.append(view)
             shown[Self.components(mount.dest)] = .unchanged(chain)
             if let index = try outputIndex(mount) { outputs.append((index, .unchanged(chain))) }
-            source = view.path
+            top = view.path
         } else {
-            source = try prepare(mount).path
+            top = try prepare(mount).path
         }
-        let top = source
-        source = try Self.locate(mount.selector, in: top, wantsDirectory: false)
+        let source = try Self.locate(mount.selector, in: top, wantsDirectory: false)
         if !(isScanner && mount.readonly) {
             try Self.rejectDevices(in: source, of: top, at: mount.dest)
         }
