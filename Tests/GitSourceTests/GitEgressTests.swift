@@ -33,7 +33,7 @@ import Testing
         limits.egressLists.add(allow: [], deny: [])
         let authentication = GitAuthentication(
             request: try GitRequest(identifier: "git://h/a", attributes: [:]), session: nil,
-            forwardAgent: { _, _, _ in }, bundlePath: directory + "/bundle", limits: limits)
+            bundlePath: directory + "/bundle", limits: limits)
         let server = try await LoopbackHTTPServer.start { _ in .init(404) }
         let url = "http://\(server.host)/r"
         let work = GitCLI.Work.query("fetch remote", try GitRemote(url))

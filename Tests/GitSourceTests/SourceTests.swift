@@ -34,8 +34,7 @@ import Testing
             try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
             snapshots = try SnapshotStore(root: directory + "/snapshots")
             source = try GitSource(
-                snapshots: snapshots, directory: directory + "/git", blobPath: { "\(directory)/\($0.hex)" },
-                forwardAgent: { _, _, body in try await body("/nonexistent") })
+                snapshots: snapshots, directory: directory + "/git", blobPath: { "\(directory)/\($0.hex)" })
         }
 
         /// Returns the files of a source, by path.

@@ -1,24 +1,15 @@
 internal import Files
 internal import Foundation
 internal import HTTP
-package import Interfaces
+internal import Interfaces
 internal import OCI
 internal import Processes
-internal import Synchronization
 internal import Worker
-
-/// Forwards a client's SSH agent: creates a socket, calls the closure with its path, and removes the socket.
-package typealias SSHAgentForwarder =
-    @Sendable (
-        _ id: String, _ session: any StepSession,
-        _ body: @escaping @Sendable (_ socket: String) async throws -> Void
-    ) async throws -> Void
 
 /// Configures git with the client's credentials for a repository: a token or header for HTTP, an agent for SSH.
 struct GitAuthentication: Sendable {
     let request: GitRequest
     let session: (any StepSession)?
-    let forwardAgent: SSHAgentForwarder
     /// The path of the bundle that replaces the remote, if any.
     let bundlePath: String?
     let limits: HTTPLimits
@@ -70,15 +61,11 @@ struct GitAuthentication: Sendable {
             guard !needsSSH else { throw GitError.noSSHAgent(id) }
             return try await body(program)
         }
-        let result = Mutex<Value?>(nil)
-        try await forwardAgent(id, session) { [program] socket in
+        return try await ForwardedSSHAgent.withSocket(id, of: session) { [program] socket in
             var program = program
             program.environment.append("SSH_AUTH_SOCK=" + socket)
-            let value = try await body(program)
-            result.withLock { $0 = value }
+            return try await body(program)
         }
-        guard let value = result.withLock({ $0 }) else { throw CancellationError() }
-        return value
     }
 
     /// Returns false if the file does not exist.

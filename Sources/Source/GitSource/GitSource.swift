@@ -34,7 +34,6 @@ package final class GitSource: Sendable {
     private let snapshots: SnapshotStore
     /// The bare repositories that are cached between builds.
     package let store: RepositoryStore
-    private let forwardAgent: SSHAgentForwarder
     private let limits: @Sendable (BuildIdentity?) -> HTTPLimits
     /// Returns the limit for one run of git; it may block.
     private let memory: @Sendable (CacheScope) -> SupervisedProgram.MemoryLimit?
@@ -55,13 +54,12 @@ package final class GitSource: Sendable {
         snapshots: SnapshotStore, directory: String,
         limits: @escaping @Sendable (BuildIdentity?) -> HTTPLimits = { _ in HTTPLimits() },
         memory: @escaping @Sendable (CacheScope) -> SupervisedProgram.MemoryLimit? = { _ in nil },
-        blobPath: @escaping @Sendable (Digest) -> String, forwardAgent: @escaping SSHAgentForwarder
+        blobPath: @escaping @Sendable (Digest) -> String
     ) throws {
         self.snapshots = snapshots
         self.limits = limits
         self.memory = memory
         self.blobPath = blobPath
-        self.forwardAgent = forwardAgent
         store = try RepositoryStore(root: directory)
     }
 
@@ -330,7 +328,7 @@ package final class GitSource: Sendable {
     /// Reads the client's credentials; whatever is concluded from a request must use the same value as that request.
     private func authentication(_ request: GitRequest, _ context: OperationContext) async throws -> GitAuthentication {
         var authentication = GitAuthentication(
-            request: request, session: context.session, forwardAgent: forwardAgent,
+            request: request, session: context.session,
             bundlePath: request.bundle.map { blobPath($0.digest) }, limits: limits(context.build),
             memory: { [memory, scope = context.scope] in memory(scope) })
         try await authentication.readHeader()

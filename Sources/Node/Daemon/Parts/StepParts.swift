@@ -42,8 +42,7 @@ struct StepParts: Sendable {
             configuration: stepSettings, snapshots: stores.snapshots, cacheMounts: mounts)
         repositories = try GitSource(
             snapshots: stores.snapshots, directory: stores.root + "/git", limits: sources.registry.limits(for:),
-            memory: containers.limitGit(in:), blobPath: { stores.blobs.path(of: $0) },
-            forwardAgent: { try await ForwardedSSHAgent.withSocket($0, of: $1, $2) })
+            memory: containers.limitGit(in:), blobPath: { stores.blobs.path(of: $0) })
         shares = NodeShares(
             policies: settings.scopes, memoryBytes: Int(clamping: containers.machineMemoryBytes ?? 0),
             cpus: CPULimit.count)

@@ -8,9 +8,9 @@ internal import Tasks
 /// Forwards a client's SSH agent to a program that the node runs, such as git.
 package enum ForwardedSSHAgent {
     /// Runs `body` with the path of a socket for the agent `id`, which only the node's user can open.
-    package static func withSocket(
-        _ id: String, of session: any StepSession, _ body: @escaping @Sendable (_ socket: String) async throws -> Void
-    ) async throws {
+    package static func withSocket<Value: Sendable>(
+        _ id: String, of session: any StepSession, _ body: @escaping @Sendable (_ socket: String) async throws -> Value
+    ) async throws -> Value {
         // Use the temporary directory, because socket paths are limited to 107 bytes.
         let directory = NSTemporaryDirectory() + "peerbuild-agent-" + UUID().uuidString
         try FileManager.default.createDirectory(
@@ -20,7 +20,7 @@ package enum ForwardedSSHAgent {
             directory: directory, name: "s", options: (uid: getuid(), gid: getgid(), mode: 0o600), agentID: id)
         let isOver = try CancellationSignal()
         let forwarder = SSHForwarder()
-        try await withThrowingTaskGroup(of: Void.self) { group in
+        return try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask { await forwarder.serve(session) }
             group.addTask {
                 try await BlockingThread.run {
@@ -29,7 +29,7 @@ package enum ForwardedSSHAgent {
                 }
             }
             defer { isOver.raise() }
-            try await body(socket.path)
+            return try await body(socket.path)
         }
     }
 }
