@@ -122,7 +122,6 @@ struct StreamEntry {
     /// The stream's ID on the link.
     let id: UInt32
     let service: String
-    let priority: StreamPriority
     var reader: (ticket: UInt64, continuation: CheckedContinuation<Void, any Error>)?
     var writers: [(ticket: UInt64, continuation: CheckedContinuation<Void, any Error>)] = []
 

@@ -39,7 +39,7 @@ extension PeerLinks {
             throw WireError.tooManyStreams(peer: peer, streamsMax: WireLimits.streamsMax)
         }
         telemetry.counted.count(service: service) { $0.streamsOpened += 1 }
-        let stream = register(id, on: link, service: service, priority).stream
+        let stream = register(id, on: link, service: service).stream
         link.pump(in: self)
         return stream
     }
@@ -59,11 +59,9 @@ extension PeerLinks {
         return link.peer.flatMap { table.link(to: $0) } ?? link
     }
 
-    private func register(
-        _ id: UInt32, on link: Link, service: String, _ priority: StreamPriority
-    ) -> (stream: LinkStream, handle: UInt64) {
+    private func register(_ id: UInt32, on link: Link, service: String) -> (stream: LinkStream, handle: UInt64) {
         let handle = nextNumber()
-        streams[handle] = StreamEntry(link: link, id: id, service: service, priority: priority)
+        streams[handle] = StreamEntry(link: link, id: id, service: service)
         link.handles[id] = handle
         link.idleSince = nil
         let stream = LinkStream(
@@ -87,7 +85,7 @@ extension PeerLinks {
             return
         }
         telemetry.counted.count(service: service) { $0.streamsAccepted += 1 }
-        let (stream, handle) = register(id, on: link, service: service, priority)
+        let (stream, handle) = register(id, on: link, service: service)
         let accepted = PendingStream(service: service, priority: priority, peer: peer, stream: stream, handle: handle)
         _ = incoming.assumeIsolated { $0.append(accepted) }
     }

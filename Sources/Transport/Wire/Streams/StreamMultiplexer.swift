@@ -209,10 +209,9 @@ package struct StreamMultiplexer {
     private mutating func dataReceived(
         _ id: UInt32, _ data: UnsafeRawBufferPointer, rest: Int
     ) throws(LinkProtocolError) -> [Event] {
-        guard var stream = streams.removeValue(forKey: id) else {
-            try checkKnown(id)
-            return []  // Sent before the peer received the reset.
-        }
+        try checkKnown(id)
+        // Sent before the peer received the reset, if the stream is gone.
+        guard var stream = streams.removeValue(forKey: id) else { return [] }
         let heldBefore = stream.held
         defer {
             held += stream.held - heldBefore
@@ -247,10 +246,8 @@ package struct StreamMultiplexer {
     }
 
     private mutating func peerFinished(_ id: UInt32) throws(LinkProtocolError) -> [Event] {
-        guard let stream = streams[id] else {
-            try checkKnown(id)
-            return []
-        }
+        try checkKnown(id)
+        guard let stream = streams[id] else { return [] }
         guard stream.partialRest == nil, !stream.isPeerFinished else {
             throw .violation("stream \(id) ends inside a message")
         }
@@ -263,10 +260,8 @@ package struct StreamMultiplexer {
     ) throws(LinkProtocolError) -> [Event] {
         guard data.count == 4 else { throw .violation("credit of \(data.count) bytes") }
         let credit = FrameReader.number(data, at: 0, bytes: 4)
-        guard var stream = streams.removeValue(forKey: id) else {
-            try checkKnown(id)
-            return []
-        }
+        try checkKnown(id)
+        guard var stream = streams.removeValue(forKey: id) else { return [] }
         defer { streams[id] = stream }
         stream.sendCredit += Int(credit)
         guard stream.sendCredit <= WireLimits.windowBytes else { throw .violation("credit beyond the window") }
@@ -305,7 +300,7 @@ package struct StreamMultiplexer {
             }
             schedule(&stream, id)
             streams[id] = stream
-            finishIfAbandoned(id)
+            if stream.isAbandoned, stream.isFinishSent { reset(id) }
         }
         return events
     }
@@ -352,12 +347,6 @@ package struct StreamMultiplexer {
             record.append(.finish, stream: id)
             stream.isFinishSent = true
         }
-    }
-
-    private mutating func finishIfAbandoned(_ id: UInt32) {
-        guard let stream = streams[id], stream.isAbandoned, stream.isFinishSent else { return }
-        if !stream.isPeerFinished { enqueueControl(.reset, stream: id) }
-        remove(id)
     }
 
     // MARK: Internal helpers
