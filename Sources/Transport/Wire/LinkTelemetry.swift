@@ -10,15 +10,11 @@ final class LinkTelemetry {
     var counted = LinkCounters()
     var warnings = RateLimitedLog<Warning>()
     /// The error of the last failed dial of each address.
-    private(set) var dialFailures = BoundedCache<PeerAddress, WireError>(capacity: 256)
+    var dialFailures = BoundedCache<PeerAddress, WireError>(capacity: 256)
 
     init(clusterName: String, logger: Logger) {
         self.clusterName = clusterName
         self.logger = logger
-    }
-
-    func recordDial(of address: PeerAddress, failure: WireError?) {
-        dialFailures[address] = failure
     }
 
     /// Counts a dropped datagram and warns about it.

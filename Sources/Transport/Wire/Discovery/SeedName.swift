@@ -23,14 +23,7 @@ package enum SeedName: Hashable, Sendable, CustomStringConvertible {
             self = .endpoint(address)
             return
         }
-        let isName = text.utf8.allSatisfy { byte in
-            switch byte {
-            case UInt8(ascii: "a")...UInt8(ascii: "z"), UInt8(ascii: "A")...UInt8(ascii: "Z"),
-                UInt8(ascii: "0")...UInt8(ascii: "9"), UInt8(ascii: "-"), UInt8(ascii: "_"), UInt8(ascii: "."):
-                true
-            default: false
-            }
-        }
+        let isName: Bool = text.allSatisfy { $0.isASCII && ($0.isLetter || $0.isNumber || "-_.".contains($0)) }
         guard isName, (1...Self.nameBytesMax).contains(text.utf8.count) else { return nil }
         self = .service(text)
     }

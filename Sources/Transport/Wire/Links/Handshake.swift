@@ -7,13 +7,6 @@ internal import Sodium
 /// The dialer sends its `IdentityProof` with its last handshake message, and the listener answers with its own. The
 /// proofs have a fixed length, and each is bound to this connection and to its sender's role.
 package struct Handshake {
-    /// The result of a completed handshake.
-    struct Result {
-        let peer: IdentityProof
-        /// The key of the ring that both sides used.
-        let key: KeyFingerprint
-    }
-
     enum Failure: Error, Equatable, CustomStringConvertible {
         /// The peer has another cluster key or name, or is not a PeerBuild node.
         case wrongKey
@@ -65,7 +58,7 @@ package struct Handshake {
     }
 
     /// Consumes all of `input`, or its front if that completes the handshake; `session` has the reply.
-    mutating func receive(_ input: inout UnsafeRawBufferPointer) throws -> Result? {
+    mutating func receive(_ input: inout UnsafeRawBufferPointer) throws -> IdentityProof? {
         if !hasReceived, input.starts(with: "PBL".utf8) { throw Failure.protocol2 }
         hasReceived = true
         if case .negotiating = state {
@@ -84,16 +77,16 @@ package struct Handshake {
         return try accept(bytes)
     }
 
-    private mutating func accept(_ bytes: [UInt8]) throws -> Result? {
+    private mutating func accept(_ bytes: [UInt8]) throws -> IdentityProof? {
         guard let peer = IdentityProof(verifying: bytes, exportedValue: try session.exportedValue()),
-            (peer.role == .listener) != (role == .listener), let key = session.key
+            (peer.role == .listener) != (role == .listener), session.key != nil
         else { throw Failure.unauthenticated }
         if role == .listener { try sendProof() }
         guard peer.role != .prober else {
             state = .answeredProbe
             return nil
         }
-        return Result(peer: peer, key: key)
+        return peer
     }
 
     private func sendProof() throws {

@@ -96,13 +96,13 @@ package struct LinkMachine {
 
     private mutating func nextOfHandshake() throws -> Inbound {
         var current = handshake
-        let result = try inbound.consume { try current?.receive(&$0) }
-        handshake = result == nil ? current : nil
-        guard let result else { return .waiting }
+        let peer = try inbound.consume { try current?.receive(&$0) }
+        handshake = peer == nil ? current : nil
+        guard let peer else { return .waiting }
         cipher = session.cipher
-        key = result.key
-        peerProtocol = result.peer.protocolNumber
-        return .events([.established(peer: result.peer.id, bootID: result.peer.bootID)])
+        key = session.key
+        peerProtocol = peer.protocolNumber
+        return .events([.established(peer: peer.id, bootID: peer.bootID)])
     }
 
     // MARK: Output

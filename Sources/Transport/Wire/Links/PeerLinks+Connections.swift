@@ -169,7 +169,7 @@ extension PeerLinks {
             peerKeys.dialKeys.heard(sealing, at: link.address, sealing: sealing)
         }
         telemetry.counted.handshakesCompleted += 1
-        if link.isDialer { telemetry.recordDial(of: link.address, failure: nil) }
+        if link.isDialer { telemetry.dialFailures[link.address] = nil }
         if let outdated = table.choose(link, own: peerID) {
             fail(outdated, .linkBroken(peer: peer, reason: "the peer was restarted"))
         }
@@ -187,7 +187,7 @@ extension PeerLinks {
         table.remove(link)
         if link.peer == nil {
             telemetry.counted.handshakesFailed += 1
-            if link.isDialer { telemetry.recordDial(of: link.address, failure: error) }
+            if link.isDialer { telemetry.dialFailures[link.address] = error }
             if link.isDialer, link.isConnected { peerKeys.dialKeys.failed(at: link.address) }
         } else if !link.isLeaving || !link.handles.isEmpty {
             telemetry.counted.linksBroken += 1
@@ -204,8 +204,7 @@ extension PeerLinks {
     func handleGoAway(_ link: Link) {
         link.isLeaving = true
         table.demote(link)
-        guard link.handles.isEmpty, let peer = link.peer else { return }
-        fail(link, .linkBroken(peer: peer, reason: "idle"))
+        if link.handles.isEmpty { close(link, "idle") }
     }
 
     private func admits(_ peer: PeerID, with key: KeyFingerprint?) -> Bool {

@@ -1,3 +1,5 @@
+internal import ClusterModel
+
 /// The rate limit for bulk data.
 ///
 /// A frame may overdraw the bucket, and the next one waits until the debt is paid.
@@ -26,8 +28,7 @@ struct TokenBucket {
 
     /// Refills the bucket and returns the bytes that may be sent now, which is negative while in debt.
     mutating func allowance(at now: ContinuousClock.Instant) -> Int {
-        let elapsed = counted.duration(to: now)
-        let seconds = Double(elapsed.components.seconds) + Double(elapsed.components.attoseconds) / 1e18
+        let seconds: Double = counted.duration(to: now).inSeconds
         let earned = Int(min(Double(capacity) * 2, seconds * Double(rate)))
         // Time too short to earn a token carries over.
         if earned > 0 {
