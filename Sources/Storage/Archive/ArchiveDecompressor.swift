@@ -55,20 +55,17 @@ final class ArchiveDecompressor {
         }
     }
 
+    /// Reads more input after the available bytes, which must be at the start of the buffer.
     private func refill() throws {
         guard !sourceEnded else { return }
-        let count = try source.read(into: input)
+        let kept: Int = available.count
+        let count = try source.read(into: UnsafeMutableRawBufferPointer(rebasing: input[kept...]))
         sourceEnded = count == 0
-        available = 0..<count
+        available = 0..<kept + count
     }
 
     private func detect() throws {
-        while available.count < 4, !sourceEnded {
-            let rest = UnsafeMutableRawBufferPointer(rebasing: input[available.upperBound...])
-            let count = try source.read(into: rest)
-            sourceEnded = count == 0
-            available = 0..<available.upperBound + count
-        }
+        while available.count < 4, !sourceEnded { try refill() }
         switch ArchiveCompression(startOf: input[available.prefix(4)]) {
         case .gzip: codec = .gzip(GzipDecoder())
         case .zstd:

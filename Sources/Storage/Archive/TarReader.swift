@@ -108,16 +108,10 @@ package struct TarReader {
         let isPOSIX = header[257..<263].elementsEqual(Array("ustar".utf8) + [0])
         let prefix = isPOSIX ? Self.text(header[345..<500]) : []
         if !prefix.isEmpty { name = prefix + [UInt8(ascii: "/")] + name }
-        let kind: TarEntry.Kind
-        switch type {
-        case 0, UInt8(ascii: "7"), UInt8(ascii: "S"): kind = .file
-        default:
-            guard let known = TarEntry.Kind(rawValue: type) else {
-                throw ArchiveError.entry(
-                    name: String(decoding: name, as: UTF8.self), "type \"\(Character(UnicodeScalar(type)))\" is unknown"
-                )
-            }
-            kind = known
+        let isFile: Bool = type == 0 || type == UInt8(ascii: "7") || type == UInt8(ascii: "S")
+        guard let kind: TarEntry.Kind = isFile ? .file : TarEntry.Kind(rawValue: type) else {
+            throw ArchiveError.entry(
+                name: String(decoding: name, as: UTF8.self), "type \"\(Character(UnicodeScalar(type)))\" is unknown")
         }
         var entry = TarEntry(name: name, kind: kind)
         entry.mode = UInt16(truncatingIfNeeded: try number(header[100..<108]) & 0o7777)

@@ -121,12 +121,8 @@ package struct LayerFiles: Sendable {
     /// Returns the paths that differ in `other`.
     package func changes(in other: LayerFiles) -> [Path: Change] {
         var changes: [Path: Change] = [:]
-        for (path, file) in files {
-            guard let now = other.files[path] else {
-                changes[path] = .missing
-                continue
-            }
-            if file != now { changes[path] = Self.change(file, now) }
+        for (path, file) in files where other.files[path] != file {
+            changes[path] = other.files[path].map { Self.change(file, $0) } ?? .missing
         }
         for path in other.files.keys where files[path] == nil { changes[path] = .added }
         return changes

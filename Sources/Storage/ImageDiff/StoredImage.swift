@@ -24,22 +24,19 @@ package struct StoredImage: Sendable {
     /// - Throws: `StoredImageError` if the image is missing or corrupt; the store's errors.
     package init(in store: any ImageStore, platform wanted: Platform?) async throws {
         let root = try await store.document(store.root)
-        let entry: Digest
+        var entry: Digest = store.root
         var statements: Digest?
         if let outer = try? JSONDecoder().decode(ImageIndex.self, from: Data(root)) {
             let index = try await outer.flattened(for: wanted ?? .host) {
                 try Self.decode(await store.document($0.digest), $0.digest, "an index")
             }
             let images = index.manifests.filter { $0.annotations?[Self.referenceKey] == nil }
-            let image = try Self.choose(among: images, for: wanted)
-            entry = image.digest
+            entry = try Self.choose(among: images, for: wanted).digest
             statements = index.manifests.first { $0.annotations?[Self.referenceKey] == entry.description }?.digest
-        } else {
-            entry = store.root
         }
         let manifest: ImageManifest = try Self.decode(
             entry == store.root ? root : try await store.document(entry), entry, "an image's manifest")
-        configurationText = try await store.blob(manifest.config, bytesMax: Self.configurationBytesMax)
+        configurationText = try await store.blob(manifest.config, bytesMax: Repository.configBytesMax)
         configuration = try Self.decode(configurationText, manifest.config.digest, "an image's configuration")
         platform = configuration.platform
         layers = manifest.layers
@@ -50,8 +47,6 @@ package struct StoredImage: Sendable {
         self.store = store
         provenance = try await Self.provenance(statements, in: store)
     }
-
-    private static let configurationBytesMax = 8 << 20
 
     private static func choose(among images: [Descriptor], for wanted: Platform?) throws -> Descriptor {
         func isFor(_ platform: Platform, _ image: Descriptor) -> Bool {

@@ -39,9 +39,8 @@ struct RegistryEndpoint: Sendable, Hashable {
 
     /// Returns the URL of a repository's `path`, such as `manifests/latest`.
     func url(repository: String, path: String) -> String {
-        let prefix = pathPrefix.isEmpty ? "" : pathPrefix + "/"
         let query = mirrors.map { (path.contains("?") ? "&" : "?") + "ns=" + $0 } ?? ""
-        return origin + "/v2/" + prefix + repository + "/" + path + query
+        return origin + "/v2/" + scopeName(repository: repository) + "/" + path + query
     }
 
     /// The repository name in token scopes.
