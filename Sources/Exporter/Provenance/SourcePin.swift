@@ -34,8 +34,8 @@ package enum SourcePin {
 
     /// Returns one rule for the whole repository and one for its subdirectories.
     private static func pins(repository address: String, commit: String) -> [SourcePolicy.Rule] {
-        let parts = address.split(separator: "#", maxSplits: 1, omittingEmptySubsequences: false)
-        let (name, ref) = (URLParts.gitIdentifier(of: String(parts[0])), parts.count > 1 ? String(parts[1]) : "")
+        let (location, fragment) = address.cut(at: "#")
+        let (name, ref) = (URLParts.gitIdentifier(of: location), fragment ?? "")
         let pinned = name + "#" + commit
         let identifier = ref.isEmpty ? name : name + "#" + ref
         let whole = SourcePolicy.Rule(.convert, identifier, match: .exact, replacement: pinned)

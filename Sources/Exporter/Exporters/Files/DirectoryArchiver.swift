@@ -130,15 +130,10 @@ struct DirectoryArchiver: Sendable {
     }
 
     private static func linkTarget(_ full: [CChar], _ path: [UInt8]) throws -> [UInt8] {
-        var length = 0
-        let target = [UInt8](unsafeUninitializedCapacity: Int(PATH_MAX)) { buffer, count in
-            length = buffer.withMemoryRebound(to: CChar.self) { text in
-                text.baseAddress.map { readlink(full, $0, text.count) } ?? -1
-            }
-            count = max(0, length)
-        }
+        var target: [CChar] = Array(repeating: 0, count: Int(PATH_MAX))
+        let length: Int = readlink(full, &target, Int(PATH_MAX))
         guard length >= 0 else { throw failure(path) }
-        return target
+        return target.prefix(length).map { UInt8(bitPattern: $0) }
     }
 
     /// Reads a file's extended attributes, except those of overlayfs.

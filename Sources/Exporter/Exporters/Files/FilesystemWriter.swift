@@ -108,14 +108,11 @@ package struct FilesystemWriter: Sendable {
         for item in input.items {
             let view = try snapshots.view(of: item.chain, chargedTo: .current)
             held.append(view)
-            views.append(
-                View(
-                    directory: isSplit ? Self.fileName(ofPlatform: item.id) : "", path: view.path,
-                    epoch: try input.epoch(for: item)))
-            if let files = try await statements(about: item, at: view.path, of: input, isSplit: isSplit) {
-                written.append(files)
-                views[views.count - 1].statements = files.path
-            }
+            let epoch: Int64? = try input.epoch(for: item)
+            let files: StatementFiles? = try await statements(about: item, at: view.path, of: input, isSplit: isSplit)
+            if let files { written.append(files) }
+            let directory: String = isSplit ? Self.fileName(ofPlatform: item.id) : ""
+            views.append(View(directory: directory, path: view.path, epoch: epoch, statements: files?.path))
         }
         return try await body(views)
     }

@@ -90,8 +90,7 @@ extension ImageWriter {
     ) async throws {
         try await requireAll(image, omitting: omitted)
         progress(.started("sending tarball"))
-        try await Self.directory("blobs/", to: sink)
-        try await Self.directory("blobs/sha256/", to: sink)
+        for path in ["blobs/", "blobs/sha256/"] { try await sink.write(Self.header(path, .directory, mode: 0o755)) }
         for blob in image.blobs.map(\.descriptor).sorted(by: { $0.digest < $1.digest })
         where !omitted.contains(blob.digest) {
             try await send(blob, to: sink)
@@ -134,10 +133,6 @@ extension ImageWriter {
         try await reader.forEachPiece { try await sink.write($0) }
         let padding = TarWriter.padding(reader.size)
         if !padding.isEmpty { try await sink.write(padding) }
-    }
-
-    private static func directory(_ path: String, to sink: any ByteSink) async throws {
-        try await sink.write(header(path, .directory, mode: 0o755))
     }
 
     private static func file(_ path: String, _ bytes: [UInt8], to sink: any ByteSink) async throws {
