@@ -146,9 +146,7 @@ extension PlatformConversion {
                 reference: reference, platform: platform, logName: "\(label) load metadata for \(reference)",
                 written: text, lines: stages.plans[index].lines)
             do {
-                if images[request] == nil {
-                    try await images.resolve([request], resolveMode: options.resolveMode, loader.environment)
-                }
+                try await images.resolve([request], resolveMode: options.resolveMode, loader.environment)
             } catch let error as SourceReplacedError {
                 guard replacements < Self.replacementsMax else {
                     throw DockerfileError(

@@ -1,4 +1,5 @@
 internal import OCI
+internal import Tasks
 
 /// The images of a build, each resolved once.
 struct ResolvedImages {
@@ -24,34 +25,26 @@ struct ResolvedImages {
 
     subscript(request: Request) -> BaseImage? { images[request.key] }
 
-    /// Resolves the distinct images concurrently.
+    /// Resolves the distinct unknown images concurrently.
     ///
     /// Throws the error of the first failed request.
     mutating func resolve(
         _ requests: [Request], resolveMode: String, _ environment: any FrontendEnvironment
     ) async throws {
         var keys: Set<Key> = []
-        let pending = requests.filter { keys.insert($0.key).inserted }
-        let results = await withTaskGroup(of: (Key, Result<BaseImage, any Error>).self) { group in
-            for request in pending {
-                group.addTask {
-                    do {
-                        let image = try await environment.resolveImage(
-                            request.reference, platform: request.platform, resolveMode: resolveMode,
-                            logName: request.logName)
-                        return (request.key, .success(image))
-                    } catch let error where error is CancellationError || error is SourceReplacedError {
-                        return (request.key, .failure(error))
-                    } catch {
-                        let text = "\(request.written): \(error)"
-                        return (request.key, .failure(DockerfileError(.imageNotResolved, text, lines: [request.lines])))
-                    }
-                }
+        let pending = requests.filter { images[$0.key] == nil && keys.insert($0.key).inserted }
+        let results = await pending.concurrentMap { request async -> Result<BaseImage, any Error> in
+            do {
+                let image = try await environment.resolveImage(
+                    request.reference, platform: request.platform, resolveMode: resolveMode, logName: request.logName)
+                return .success(image)
+            } catch let error where error is CancellationError || error is SourceReplacedError {
+                return .failure(error)
+            } catch {
+                let text = "\(request.written): \(error)"
+                return .failure(DockerfileError(.imageNotResolved, text, lines: [request.lines]))
             }
-            var results: [Key: Result<BaseImage, any Error>] = [:]
-            for await (key, result) in group { results[key] = result }
-            return results
         }
-        for request in pending { images[request.key] = try results[request.key]?.get() }
+        for (request, result) in zip(pending, results) { images[request.key] = try result.get() }
     }
 }
