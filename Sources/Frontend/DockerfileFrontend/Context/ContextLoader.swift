@@ -73,8 +73,7 @@ struct ContextLoader {
     /// Parses the value of a context attribute that is not an image.
     func source(_ text: String, name: String) async throws -> ContextSource {
         if text.hasPrefix("local:") { return .local(String(text.dropFirst("local:".count))) }
-        if text.hasPrefix("input:") {
-            let key = String(text.dropFirst("input:".count))
+        if let key = text.cutPrefix("input:") {
             guard let definition = inputs[key] else {
                 throw DockerfileError(.invalidAttribute, "invalid input \(key) for \(name)")
             }

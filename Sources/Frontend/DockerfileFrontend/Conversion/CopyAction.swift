@@ -10,15 +10,13 @@ extension Instruction.Copy {
         var action = Pb_FileActionCopy(from: "", to: GoPath.resolve(destination, in: directory))
         let isDirectory = destination.isEmpty || destination == "." || destination.hasSuffix("/")
         if isDirectory, action.dest != "/" { action.dest += "/" }
-        if !mode.isEmpty {
-            if let number = Int32(mode, radix: 8) {
-                guard (0...0o7777).contains(number) else { throw invalidMode }
-                action.mode = number
-            } else {
-                guard Self.isSymbolicMode(mode) else { throw invalidMode }
-                action.mode = 0
-                action.modeStr = mode
-            }
+        if let number = Int32(mode, radix: 8) {
+            guard (0...0o7777).contains(number) else { throw invalidMode }
+            action.mode = number
+        } else if !mode.isEmpty {
+            guard Self.isSymbolicMode(mode) else { throw invalidMode }
+            action.mode = 0
+            action.modeStr = mode
         }
         action.createDestPath = true
         action.excludePatterns = excludes

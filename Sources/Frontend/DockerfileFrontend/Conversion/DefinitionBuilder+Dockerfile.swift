@@ -102,9 +102,7 @@ extension DefinitionBuilder {
                 action.secondaryInput = source.flatMap { inputs.firstIndex(of: $0) }.map(Int64.init) ?? -1
                 if copy.hasOwner { copy.owner.setNameInput(baseInput) }
                 action.action = .copy(copy)
-            case .makeFile(var file):
-                if file.hasOwner { file.owner.setNameInput(baseInput) }
-                action.action = .mkfile(file)
+            case .makeFile(let file): action.action = .mkfile(file)
             case .makeDirectory(var directory):
                 if directory.hasOwner { directory.owner.setNameInput(baseInput) }
                 action.action = .mkdir(directory)

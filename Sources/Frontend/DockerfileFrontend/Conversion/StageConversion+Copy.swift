@@ -94,24 +94,19 @@ extension StageConversion {
         if repository != nil || ContextLoader.isURL(source) {
             // A remote source is an op of its own.
             try ConversionBudget.spend(repeatedBytes(instruction) + title.utf8.count + instruction.original.utf8.count)
-        }
-        if var repository {
-            repository.logsCommands = options.logsGitCommands
-            let remote = try copy.checked(repository).source(keepsGitDirectory: copy.keepsGitDirectory ?? false)
-            action.src = "/"
+            let remote: Pb_SourceOp
+            if var repository {
+                repository.logsCommands = options.logsGitCommands
+                remote = try copy.checked(repository).source(keepsGitDirectory: copy.keepsGitDirectory ?? false)
+            } else {
+                guard copy.isAdd else { throw DockerfileError(.invalidInstruction, "source can't be a URL for COPY") }
+                remote = Pb_SourceOp(source, AddSource.attributes(ofDownload: source, checksum: copy.checksum))
+                action.attemptUnpackDockerCompatibility = copy.unpacks ?? false
+            }
+            action.src = "/" + (remote.attrs["http.filename"] ?? "")
             let edge = draft.builder.addSource(
                 remote.identifier, remote.attrs, name: title, command: instruction.original,
                 locations: draft.locations(instruction.lines))
-            return .copy(action, source: edge)
-        }
-        if ContextLoader.isURL(source) {
-            guard copy.isAdd else { throw DockerfileError(.invalidInstruction, "source can't be a URL for COPY") }
-            let attributes = AddSource.attributes(ofDownload: source, checksum: copy.checksum)
-            let edge = draft.builder.addSource(
-                source, attributes, name: title, command: instruction.original,
-                locations: draft.locations(instruction.lines))
-            action.src = "/" + (attributes["http.filename"] ?? "")
-            action.attemptUnpackDockerCompatibility = copy.unpacks ?? false
             return .copy(action, source: edge)
         }
         if copy.from.isEmpty { lintIgnored(GoPath.clean(source), copy, instruction.lines) }

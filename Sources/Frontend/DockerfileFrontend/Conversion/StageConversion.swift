@@ -44,7 +44,6 @@ struct StageConversion {
     /// Initializes the environment, working directory and user from the base image.
     private mutating func begin() {
         let image = stage.image
-        stage.triggers = []
         var variables = image.config.env ?? []
         if !variables.contains(where: { $0.hasPrefix("PATH=") }), image.os != "windows" {
             variables.append("PATH=" + Self.defaultPath)

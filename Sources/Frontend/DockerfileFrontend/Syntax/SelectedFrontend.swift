@@ -5,7 +5,6 @@ internal import OCI
 /// Every other image runs as itself, including older releases: they convert the same Dockerfile differently. See
 /// docs/dev/decisions/011-frontend-versions.md.
 struct SelectedFrontend: Sendable {
-    private static let version = DockerfileBuild.version
     /// The build arguments of BuildKit that need no newer release, without their prefix.
     private static let knownArguments: Set<String> = [
         "ATTEST_PROVENANCE", "ATTEST_SBOM", "BUILD_NAME", "CACHE_MOUNT_NS", "CONTEXT_KEEP_GIT_DIR", "DISABLE_ONBUILD",
@@ -72,7 +71,7 @@ struct SelectedFrontend: Sendable {
         var fallback = DockerfileError(
             .frontendImage(image, line: line),
             "\(error.message); trying the frontend image \(image), which may be newer than the built-in frontend "
-                + Self.version, lines: error.lines)
+                + DockerfileBuild.version, lines: error.lines)
         fallback.source = error.source
         return fallback
     }
