@@ -16,14 +16,11 @@ package func withTimeout<Value: Sendable>(
     _ limit: Duration, clock: any NodeClock = SystemClock(),
     _ operation: @escaping @Sendable () async throws -> Value
 ) async throws -> Value? {
-    try await withThrowingTaskGroup(of: Value?.self) { group in
-        group.addTask { try await operation() }
-        group.addTask {
-            try await clock.sleep(for: limit)
-            return nil
-        }
-        defer { group.cancelAll() }
-        return try await group.next() ?? nil
+    try await firstToEnd { () async throws -> Value? in
+        try await operation()
+    } or: {
+        try await clock.sleep(for: limit)
+        return nil
     }
 }
 
