@@ -59,11 +59,22 @@ package struct IPAddress: Sendable, Hashable, CustomStringConvertible {
 
     /// Returns the other end of a socket; nil unless it has an IP address.
     package static func peer(of socket: Int32) -> (address: IPAddress, port: UInt16)? {
+        endpoint { getpeername(socket, $0, $1) }
+    }
+
+    /// Returns this end of a socket; nil unless it has an IP address.
+    package static func local(of socket: Int32) -> (address: IPAddress, port: UInt16)? {
+        endpoint { getsockname(socket, $0, $1) }
+    }
+
+    private static func endpoint(
+        _ call: (UnsafeMutablePointer<sockaddr>, UnsafeMutablePointer<socklen_t>) -> Int32
+    ) -> (address: IPAddress, port: UInt16)? {
         var storage: sockaddr_storage = sockaddr_storage()
         var length: socklen_t = socklen_t(MemoryLayout<sockaddr_storage>.size)
         return withUnsafeMutablePointer(to: &storage) { pointer in
             pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) { name in
-                getpeername(socket, name, &length) == 0 ? parse(socketAddress: name) : nil
+                call(name, &length) == 0 ? parse(socketAddress: name) : nil
             }
         }
     }

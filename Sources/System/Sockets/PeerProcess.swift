@@ -18,9 +18,7 @@ struct PeerSocket {
 
     /// Fails if the other end is elsewhere, or no process has it open any more.
     init?(of connection: Int32) {
-        guard let own = Self.endpoint({ getsockname(connection, $0, $1) }),
-            let peer = Self.endpoint({ getpeername(connection, $0, $1) })
-        else { return nil }
+        guard let own = IPAddress.local(of: connection), let peer = IPAddress.peer(of: connection) else { return nil }
         // An IPv6 socket can connect to an IPv4 address.
         let tables: [(name: String, addressBytes: Int)] = (peer.address.isIPv4 ? [("tcp", 4)] : []) + [("tcp6", 16)]
         for _ in 0..<Self.attemptsMax {
@@ -36,19 +34,6 @@ struct PeerSocket {
             }
         }
         return nil
-    }
-
-    private static func endpoint(
-        _ call: (UnsafeMutablePointer<sockaddr>, UnsafeMutablePointer<socklen_t>) -> Int32
-    ) -> Endpoint? {
-        var storage: sockaddr_storage = sockaddr_storage()
-        var length: socklen_t = socklen_t(MemoryLayout<sockaddr_storage>.size)
-        return withUnsafeMutablePointer(to: &storage) { pointer in
-            guard pointer.withMemoryRebound(to: sockaddr.self, capacity: 1, { call($0, &length) }) == 0 else {
-                return nil
-            }
-            return IPAddress.parse(socketAddress: pointer)
-        }
     }
 
     /// Formats an endpoint as the kernel's table does: hexadecimal, the address as words in the host's byte order.
@@ -71,13 +56,17 @@ struct PeerSocket {
             return nil
         }
         return (table + [0]).withUnsafeBytes { bytes in
-            guard let start = bytes.baseAddress?.assumingMemoryBound(to: CChar.self), let found = strstr(start, text)
-            else { return nil }
-            let rest: UnsafeMutablePointer<CChar> = found + text.utf8.count
-            let line: UnsafeRawBufferPointer = UnsafeRawBufferPointer(start: rest, count: Int(strcspn(rest, "\n")))
-            return String(decoding: line, as: UTF8.self).split(separator: " ")
+            guard let start = bytes.baseAddress?.assumingMemoryBound(to: CChar.self) else { return nil }
+            return restOfLine(after: text, in: start)?.split(separator: " ")
         }
     }
+}
+
+/// Returns what follows the first `key` in a C string, up to the end of that line.
+private func restOfLine(after key: String, in text: UnsafePointer<CChar>) -> String? {
+    guard let found = strstr(text, key) else { return nil }
+    let rest: UnsafeMutablePointer<CChar> = found + key.utf8.count
+    return String(decoding: UnsafeRawBufferPointer(start: rest, count: Int(strcspn(rest, "\n"))), as: UTF8.self)
 }
 
 /// A process that has a `PeerSocket` open, and runs as its user.
@@ -108,13 +97,8 @@ struct PeerProcess {
 
     /// Returns the numbers of a line of proc_pid_status(5); the last user and group are those for file access.
     private static func numbers(_ name: String, in status: String) -> [UInt32] {
-        let key: String = "\n\(name):"
-        let line: String? = status.withCString { text in
-            guard let found = strstr(text, key) else { return nil }
-            let rest: UnsafeMutablePointer<CChar> = found + key.utf8.count
-            return String(decoding: UnsafeRawBufferPointer(start: rest, count: Int(strcspn(rest, "\n"))), as: UTF8.self)
-        }
-        return (line ?? "").split(whereSeparator: \.isWhitespace).compactMap { UInt32($0) }
+        let line: String = restOfLine(after: "\n\(name):", in: status) ?? ""
+        return line.split(whereSeparator: \.isWhitespace).compactMap { UInt32($0) }
     }
 
     private static func hasDescriptor(_ link: [UInt8], in process: FileDescriptor) -> Bool {

@@ -12,15 +12,8 @@ extension SocketAddress {
         guard socket >= 0 else { return nil }
         defer { close(socket) }
         let length = socklen_t(target.isIPv6 ? MemoryLayout<sockaddr_in6>.size : MemoryLayout<sockaddr_in>.size)
-        guard let status = try? target.withKernelForm({ connect(socket, $0, length) }), status == 0,
-            let own = try? localName(
-                "getsockname",
-                { address, length in
-                    var size = socklen_t(length.pointee)
-                    return getsockname(socket, address, &size) == 0 ? 0 : UV_EINVAL.rawValue
-                })
-        else { return nil }
-        return own
+        guard let status = try? target.withKernelForm({ connect(socket, $0, length) }), status == 0 else { return nil }
+        return IPAddress.local(of: socket).map { SocketAddress(host: $0.address.text, port: $0.port) }
     }
 
     /// Whether this is the unspecified address, which binds to all interfaces.
