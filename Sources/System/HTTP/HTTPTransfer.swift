@@ -51,8 +51,7 @@ final class HTTPTransfer: Sendable {
         try await withCheckedThrowingContinuation { continuation in
             let known: Result<Head, any Error>? = state.withLock { state in
                 if let head = state.head { return .success(head) }
-                if case .failure(let error) = state.outcome { return .failure(error) }
-                if state.outcome != nil { return .failure(Self.noHeaders) }
+                if let outcome = state.outcome { return outcome.flatMap { _ in .failure(Self.noHeaders) } }
                 state.headWaiter = continuation
                 return nil
             }
@@ -75,13 +74,9 @@ final class HTTPTransfer: Sendable {
                     state.buffered -= piece.count
                     return .success(piece)
                 }
-                switch state.outcome {
-                case .success: return .success(nil)
-                case .failure(let error): return .failure(error)
-                case nil:
-                    state.pieceWaiter = continuation
-                    return nil
-                }
+                if let outcome = state.outcome { return outcome.map { _ -> [UInt8]? in nil } }
+                state.pieceWaiter = continuation
+                return nil
             }
             if let known { continuation.resume(with: known) }
         }
@@ -215,13 +210,7 @@ final class HTTPTransfer: Sendable {
         }
         guard let waiting else { return }
         waiting.bodyReadWaiter?.resume(returning: nil)
-        switch outcome {
-        case .success:
-            waiting.headWaiter?.resume(throwing: Self.noHeaders)
-            waiting.pieceWaiter?.resume(returning: nil)
-        case .failure(let error):
-            waiting.headWaiter?.resume(throwing: error)
-            waiting.pieceWaiter?.resume(throwing: error)
-        }
+        waiting.headWaiter?.resume(with: outcome.flatMap { _ in .failure(Self.noHeaders) })
+        waiting.pieceWaiter?.resume(with: outcome.map { _ -> [UInt8]? in nil })
     }
 }
