@@ -18,21 +18,19 @@ package struct TreeDiskUsage: Sendable, Hashable {
     package init(of path: String) {
         // For each inode with several links: its links in this tree, its link count and its size.
         var links: [UInt64: (names: Int64, count: Int64, bytes: Int64)] = [:]
-        var (total, single) = (Int64(0), Int64(0))
         func count(_ status: stat) {
             let size = Int64(status.st_blocks) * Self.blockBytes
             if !status.isDirectory, status.st_nlink > 1 {
                 links[UInt64(status.st_ino), default: (0, Int64(status.st_nlink), size)].names += 1
             } else {
-                total += size
-                single += 1
+                bytes += size
+                inodes += 1
             }
         }
         guard let top = stat.of(path) else { return }
         count(top)
         if top.isDirectory { FileTree.walk(path) { _, _, status in count(status) } }
-        bytes = total
-        inodes = single + Int64(links.count)
+        inodes += Int64(links.count)
         for link in links.values {
             // Links may be created during the scan; a file never counts more than its size.
             bytes += link.names >= link.count ? link.bytes : link.bytes / link.count * link.names
