@@ -43,10 +43,7 @@ package struct HaveQuery: Hashable, Sendable {
         guard reader.remaining == count * Digest.byteCount else { throw .truncated }
         keys = []
         keys.reserveCapacity(count)
-        for _ in 0..<count {
-            guard let digest = Digest(bytes: try reader.read(count: Digest.byteCount)) else { throw .truncated }
-            keys.append(CacheKey(digest))
-        }
+        for _ in 0..<count { keys.append(CacheKey(try reader.readDigest())) }
     }
 }
 

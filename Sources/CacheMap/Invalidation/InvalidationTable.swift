@@ -53,9 +53,9 @@ extension Invalidation: ReplicatedEntry {
 
     package init(decoding bytes: [UInt8]) throws {
         var reader = ByteReader(bytes)
-        let digest = Digest(bytes: try reader.read(count: Digest.byteCount))
+        let digest = try reader.readDigest()
         let generation = Int64(bitPattern: try reader.read(UInt64.self))
-        guard let digest, let scope = CacheScope(try reader.readText("scope", limit: bytes.count)) else {
+        guard let scope = CacheScope(try reader.readText("scope", limit: bytes.count)) else {
             throw CodecError.invalid(field: "scope")
         }
         let reason: Reason = reader.remaining > 1 ? .replaced(by: PeerID(rawValue: try reader.read())) : .revoked

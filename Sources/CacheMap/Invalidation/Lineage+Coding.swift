@@ -74,8 +74,8 @@ extension Lineage {
         var reader = ByteReader(bytes)
         var runs: [Run] = []
         var writes: [UInt64: [MountWrite]] = [:]
-        while reader.remaining > 0, let digest = Digest(bytes: try reader.read(count: Digest.byteCount)) {
-            let key = CacheKey(digest)
+        while reader.remaining > 0 {
+            let key = CacheKey(try reader.readDigest())
             let generation = Int64(bitPattern: try reader.read(UInt64.self))
             let entry = Run(key: key, generation: generation, id: Int64(bitPattern: try reader.read(UInt64.self)))
             switch entry.id == Run.deterministic ? key.word(0) : nil {
