@@ -30,13 +30,9 @@ package struct DigestPage: Hashable, Sendable {
     static let headerBytesMax = 1 + 3 + 5 + 1 + 2 + 5 + 1 + 2
     /// The maximum number of keys in a page; a Golomb-Rice coded key takes at least one bit.
     static let keysMax = encodedBytesMax * 8
+}
 
-    init(prefix: DigestPrefix, version: UInt32, content: Content) {
-        self.prefix = prefix
-        self.version = version
-        self.content = content
-    }
-
+extension DigestPage {
     /// Creates a page from ascending `hashes` that start with `prefix`.
     init(
         of hashes: ArraySlice<UInt64>, prefix: DigestPrefix, version: UInt32, rate: FalseHitRate, encoding: Encoding
