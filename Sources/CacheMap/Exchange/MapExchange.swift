@@ -303,18 +303,13 @@ package struct MapExchange: Sendable {
     }
 
     private mutating func scheduleWake(at now: MonotonicInstant) {
-        var soonest = flushAt
-        func consider(_ instant: MonotonicInstant?) {
-            guard let instant else { return }
-            soonest = soonest.map { min($0, instant) } ?? instant
-        }
-        consider(resizeAt)
+        var dueTimes: [MonotonicInstant] = [flushAt, resizeAt].compactMap(\.self)
         if fetches.count < Self.fetchesMax {
             for peer in peers.values {
-                if let repair = peer.repair, repair.fetch == nil { consider(repair.dueAt) }
+                if let repair = peer.repair, repair.fetch == nil { dueTimes.append(repair.dueAt) }
             }
         }
-        guard let soonest, soonest != wakeAt else { return }
+        guard let soonest = dueTimes.min(), soonest != wakeAt else { return }
         wakeAt = max(soonest, now)
         effects.append(.wake(at: max(soonest, now)))
     }
@@ -423,7 +418,7 @@ package struct MapExchange: Sendable {
     }
 
     mutating func observe(_ summaries: [MapSummary], at now: MonotonicInstant) {
-        for summary in summaries where summary.owner != selfID && peers[summary.owner]?.isLive == true {
+        for summary in summaries where summary.owner != selfID && isTracked(summary.owner) {
             follow(
                 digests.observe(summary.position, of: summary.owner), summary.owner, target: summary.position, at: now)
         }
