@@ -71,13 +71,8 @@ extension ImageIndex {
         guard platform.hasUniqueDescription else { return nil }
         var best: (rank: Int, features: Int, descriptor: Descriptor)?
         for descriptor in manifests where descriptor.annotations?["vnd.docker.reference.type"] == nil {
-            let rank: Int
-            if let candidate = descriptor.platform {
-                guard let found = platform.rank(of: candidate) else { continue }
-                rank = found
-            } else {
-                rank = Int.max - 1
-            }
+            let found: Int? = if let own = descriptor.platform { platform.rank(of: own) } else { Int.max - 1 }
+            guard let rank = found else { continue }
             let features = descriptor.platform?.osFeatures?.count ?? 0
             if let best, (best.rank, -best.features) <= (rank, -features) { continue }
             best = (rank, features, descriptor)
