@@ -220,8 +220,7 @@ package struct Solver: Sendable {
         let needed = graph.reachable(from: edges)
         var ids: [Digest: VertexID] = [:]
         for vertex in graph.vertices where needed.contains(vertex.digest) {
-            let id = merge(vertex, for: build, session: session, in: group, ids: ids)
-            ids[vertex.digest] = id
+            ids[vertex.digest] = merge(vertex, for: build, session: session, in: group, ids: ids)
         }
         for edge in edges {
             guard let id = ids[edge.vertex] else { continue }
@@ -277,7 +276,7 @@ package struct Solver: Sendable {
             live[id]?.ignoresRemoteCache = false
             live[id]?.fallback = nil
             // Consumers that wanted its result before the failure stay live as long as the failed build does.
-            queue += live[id]?.consumers ?? []
+            wakeConsumers(of: id)
         }
         if live[id]?.builds.contains(build) == false {
             if live[id]?.builds.isEmpty == false { effects.append(.joined(id, build: build)) }

@@ -58,22 +58,18 @@ extension LiveVertex {
     ///
     /// Nil if it adds more or fewer layers, or if its key does not include that vertex's key.
     fileprivate var baseVertex: VertexID? {
-        let index: Int64
         switch vertex.operation.op {
         case .exec(let exec):
             guard let root = exec.mounts.first(where: { $0.dest == "/" }), root.mountType == .bind, root.output == 0,
                 !root.readonly, root.selector.isEmpty
             else { return nil }
-            index = root.input
-        case .file(let file):
-            guard let first = file.actions.first, isOneLayer(file) else { return nil }
-            index = first.input
+        case .file(let file): guard isOneLayer(file) else { return nil }
         default: return nil
         }
-        guard let place = Int(exactly: index), inputs.indices.contains(place), dependencies[place] == .definition,
-            inputs[place].output == 0
-        else { return nil }
-        return inputs[place].vertex
+        guard let index = primaryIndex, dependencies[index] == .definition, inputs[index].output == 0 else {
+            return nil
+        }
+        return inputs[index].vertex
     }
 
     /// Whether each action modifies the output of the previous one, and nothing else reads those intermediate outputs.

@@ -174,9 +174,7 @@ struct LiveVertex: Sendable {
         isKeyWanted = true
     }
 
-    var dependsOnContent: Bool {
-        dependencies.contains { if case .content = $0 { true } else { false } }
-    }
+    var dependsOnContent: Bool { dependencies.contains { $0 != .definition } }
 
     /// Whether a node that lacks an optional device must refuse the step, because another node may have the device.
     var requiresOptionalDevices: Bool {
@@ -192,7 +190,10 @@ struct LiveVertex: Sendable {
     var secondaryEdges: [LiveEdge] { inputs.filter { [primaryInput] in $0 != primaryInput } }
 
     /// The input on which the result is built: the root filesystem, or the base of a file op.
-    var primaryInput: LiveEdge? {
+    var primaryInput: LiveEdge? { primaryIndex.map { inputs[$0] } }
+
+    /// The index of `primaryInput`.
+    var primaryIndex: Int? {
         let index: Int64? =
             switch vertex.operation.op {
             case .exec(let exec): exec.mounts.first { $0.dest == "/" }?.input
@@ -203,6 +204,6 @@ struct LiveVertex: Sendable {
             default: nil
             }
         guard let index, inputs.indices.contains(Int(index)) else { return nil }
-        return inputs[Int(index)]
+        return Int(index)
     }
 }

@@ -137,8 +137,7 @@ extension Solver {
             }
             found.append((index, input, selections))
         }
-        let wanted = vertex.dependencies.count { if case .content = $0 { true } else { false } }
-        guard found.count == wanted else { return }
+        guard found.count == vertex.dependencies.count(where: { $0 != .definition }) else { return }
         live[vertex.id]?.state = .digesting
         recordInputVersions(of: vertex)
         let reads = vertex.inputLineages(in: live).reads

@@ -85,7 +85,7 @@ extension Solver {
     mutating func forgetResult(of id: VertexID) {
         guard live[id]?.state == .done else { return }
         restart(id)
-        queue += live[id]?.consumers ?? []
+        wakeConsumers(of: id)
     }
 
     /// Resets all descendants, including their keys, because the vertex's result has changed.

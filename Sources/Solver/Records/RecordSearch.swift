@@ -79,9 +79,7 @@ package struct RecordSearch: Sendable {
             }
         }.sorted { $0 < $1 }
         candidates = ranked.map(\.peer)
-        holders = candidates.filter { peer in
-            if case .held = answers[peer] { true } else { false }
-        }
+        holders = candidates.filter { (answers[$0] ?? .timedOut) != .timedOut }
     }
 
     private mutating func confirmNext() -> Effect {
