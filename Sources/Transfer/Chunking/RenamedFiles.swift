@@ -17,8 +17,7 @@ package struct RenamedFiles: Sendable {
         self.old = old
         for (index, entry) in old.entries.enumerated() {
             guard case .file = entry.kind, entry.path.contains(where: Self.isDigit) else { continue }
-            let there = new.lowerBound(of: entry.path)
-            guard there == new.entries.count || new.entries[there].path != entry.path else { continue }
+            guard LayerManifest.find(entry.path, in: new.entries[...]) == nil else { continue }
             let plain = Self.withoutVersions(entry.path)
             if entries[plain, default: []].count < Self.candidatesMax { entries[plain, default: []].append(index) }
         }

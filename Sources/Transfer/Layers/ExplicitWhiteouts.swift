@@ -19,7 +19,7 @@ package enum ExplicitWhiteouts {
             // Opaque directories can be nested.
             guard seen.insert(path).inserted else { continue }
             for child in below.children {
-                let childPath = path.isEmpty ? child.name : path + [UInt8(ascii: "/")] + child.name
+                let childPath = LayerEntry.path(of: child.name, in: path)
                 guard let index = indices[childPath] else {
                     result.append(.whiteout(childPath))
                     continue

@@ -66,6 +66,18 @@ package struct LayerEntry: Sendable, Hashable {
         Array(path[..<(path.lastIndex(of: UInt8(ascii: "/")) ?? 0)])
     }
 
+    /// Returns the path of `name` in a directory, whose own path is empty for the root.
+    package static func path(of name: [UInt8], in directory: [UInt8]) -> [UInt8] {
+        directory.isEmpty ? name : directory + [UInt8(ascii: "/")] + name
+    }
+
+    /// Returns the same entry at another path.
+    package func at(_ path: [UInt8]) -> LayerEntry {
+        var copy = self
+        copy.path = path
+        return copy
+    }
+
     /// Whether the entry can be a hard link's target: a regular file, symbolic link, device or FIFO.
     package var canHaveHardLinks: Bool { !isDirectory && !isWhiteout && linkTarget == nil }
 

@@ -105,8 +105,7 @@ extension LayerManifest {
         guard let found = find(target, in: entries[..<index]), entries[found].canHaveHardLinks else {
             throw .entry(path: entry.displayPath, "its hard link target is not an earlier file of the layer")
         }
-        var same = entries[found]
-        same.path = entry.path
+        var same = entries[found].at(entry.path)
         same.kind = entry.kind
         guard same == entry else {
             throw .entry(path: entry.displayPath, "its metadata differs from that of its hard link target")

@@ -101,9 +101,8 @@ extension LayerManifest {
             guard target < entries.count else {
                 throw .notCanonical("a hard link's target does not precede it", atByte: start)
             }
-            var entry = entries[target]
-            entry.kind = .hardlink(target: entry.path)
-            entry.path = path
+            var entry = entries[target].at(path)
+            entry.kind = .hardlink(target: entries[target].path)
             return entry
         }
         var entry = LayerEntry(path: path, mode: UInt16(try reader.number(atMost: 0o7777)), kind: .fifo)

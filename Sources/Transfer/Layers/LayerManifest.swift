@@ -73,10 +73,7 @@ package struct LayerManifest: Sendable {
     package func entry(at path: some RandomAccessCollection<UInt8>) -> LayerEntry? { entry(at: Array(path)) }
 
     /// Calls from other targets are not specialized, and a copy is cheaper than generic comparisons.
-    package func entry(at path: [UInt8]) -> LayerEntry? {
-        let index = lowerBound(of: path)
-        return index < entries.count && entries[index].path == path ? entries[index] : nil
-    }
+    package func entry(at path: [UInt8]) -> LayerEntry? { Self.find(path, in: entries[...]).map { entries[$0] } }
 
     /// Returns the index of the first entry whose path is not before `path`.
     package func lowerBound(of path: [UInt8]) -> Int { Self.lowerBound(of: path, in: entries[...]) }

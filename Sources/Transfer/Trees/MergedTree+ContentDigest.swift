@@ -140,12 +140,8 @@ extension MergedTree {
         case .symlink(let target):
             writer.append(UInt8(ascii: "l"))
             writer.append(counted: target)
-        case .characterDevice(let major, let minor):
-            writer.append(UInt8(ascii: "c"))
-            writer.append(number: UInt64(major))
-            writer.append(number: UInt64(minor))
-        case .blockDevice(let major, let minor):
-            writer.append(UInt8(ascii: "b"))
+        case .characterDevice(let major, let minor), .blockDevice(let major, let minor):
+            writer.append(UInt8(ascii: node.kind == .blockDevice(major: major, minor: minor) ? "b" : "c"))
             writer.append(number: UInt64(major))
             writer.append(number: UInt64(minor))
         case .fifo: writer.append(UInt8(ascii: "p"))

@@ -46,7 +46,7 @@ package struct TreeDiff: Sendable {
         var index = 0
         for child in upper.children {
             while index < old.count, old[index].name.lexicographicallyPrecedes(child.name) {
-                entries.append(.whiteout(Self.join(path, old[index].name)))
+                entries.append(.whiteout(LayerEntry.path(of: old[index].name, in: path)))
                 index += 1
             }
             var before: MergedTree.Node?
@@ -54,9 +54,9 @@ package struct TreeDiff: Sendable {
                 before = old[index].node
                 index += 1
             }
-            compare(before, child.node, at: Self.join(path, child.name))
+            compare(before, child.node, at: LayerEntry.path(of: child.name, in: path))
         }
-        for gone in old[index...] { entries.append(.whiteout(Self.join(path, gone.name))) }
+        for gone in old[index...] { entries.append(.whiteout(LayerEntry.path(of: gone.name, in: path))) }
     }
 
     private mutating func compare(_ lower: MergedTree.Node?, _ upper: MergedTree.Node, at path: [UInt8]) {
@@ -79,21 +79,9 @@ package struct TreeDiff: Sendable {
         entries.append(upper.resolvedEntry.at(path))
     }
 
-    private static func join(_ path: [UInt8], _ name: [UInt8]) -> [UInt8] {
-        path.isEmpty ? name : path + [UInt8(ascii: "/")] + name
-    }
-
     /// Returns only the mode, owner and extended attributes of an entry, for comparison.
     private static func metadata(_ entry: LayerEntry) -> LayerEntry {
         LayerEntry(
             path: [], mode: entry.mode, uid: entry.uid, gid: entry.gid, attributes: entry.attributes, kind: .fifo)
-    }
-}
-
-extension LayerEntry {
-    fileprivate func at(_ path: [UInt8]) -> LayerEntry {
-        var copy = self
-        copy.path = path
-        return copy
     }
 }

@@ -81,12 +81,14 @@ package struct TreeFootprint: Sendable {
             // Invalid UTF-8 is replaced for pattern matching only, as in the copy operation.
             let name = String(decoding: child.name, as: UTF8.self)
             let childRelative = relative.isEmpty ? name : relative + "/" + name
-            let childPath = path.isEmpty ? child.name : path + [UInt8(ascii: "/")] + child.name
+            let childPath = LayerEntry.path(of: child.name, in: path)
             guard filter.entersDirectory(childRelative) else { continue }
             if child.node.isDirectory {
                 ancestors.insert(childPath)
                 insert(child.node, at: childPath, childRelative, filter, layers)
-            } else if filter.selects(childRelative) || layers.contains(where: { $0.hasDirectory(at: childPath) }) {
+            } else if filter.selects(childRelative)
+                || layers.contains(where: { $0.entry(at: childPath)?.isDirectory == true })
+            {
                 // An unselected file is needed too if it hides a lower layer's directory that would be traversed.
                 ancestors.insert(childPath)
             }
@@ -111,11 +113,6 @@ package struct TreeFootprint: Sendable {
     }
 
     private mutating func insert(ancestor components: [[UInt8]]) {
-        for count in components.indices.dropFirst() { ancestors.insert(MergedTree.joined(Array(components[..<count]))) }
-        ancestors.insert(MergedTree.joined(components))
+        for last in components.indices { ancestors.insert(MergedTree.joined(Array(components[...last]))) }
     }
-}
-
-extension LayerManifest {
-    fileprivate func hasDirectory(at path: [UInt8]) -> Bool { entry(at: path)?.isDirectory ?? false }
 }

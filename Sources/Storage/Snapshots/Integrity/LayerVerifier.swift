@@ -163,7 +163,7 @@ package struct LayerVerifier: Sendable {
                 try report(LayerDamage(layer: layer, path: entry.path, kind: kind))
             }
             for name in names {
-                let child = entry.path.isEmpty ? name : entry.path + [UInt8(ascii: "/")] + name
+                let child = LayerEntry.path(of: name, in: entry.path)
                 if manifest.entry(at: child) == nil {
                     try report(LayerDamage(layer: layer, path: child, kind: .unexpected))
                 }

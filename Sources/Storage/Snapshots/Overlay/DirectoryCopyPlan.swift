@@ -24,7 +24,7 @@ package struct DirectoryCopyPlan: Sendable {
             change(&entry)
             guard !Self.isStoredExactly(entry) else { continue }
             exclude(entry.path)
-            if case .hardlink(let target) = entry.kind { exclude(target) }
+            if let target = entry.linkTarget { exclude(target) }
         }
     }
 
@@ -39,18 +39,13 @@ package struct DirectoryCopyPlan: Sendable {
             let prefix = directory.path + [UInt8(ascii: "/")]
             for child in directory.node.children {
                 let path = prefix + child.name
-                entries.append(copy(of: child.node, at: path))
+                var entry = child.node.entry.at(path)
+                change(&entry)
+                entries.append(entry)
                 if child.node.isDirectory { pending.append((child.node, path)) }
             }
         }
         return true
-    }
-
-    private func copy(of node: MergedTree.Node, at path: [UInt8]) -> LayerEntry {
-        var entry = node.entry
-        entry.path = path
-        change(&entry)
-        return entry
     }
 
     private mutating func exclude(_ path: [UInt8]) {

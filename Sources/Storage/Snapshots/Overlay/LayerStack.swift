@@ -14,9 +14,7 @@ struct LayerStack {
     func entry(at path: [UInt8]) -> LayerEntry? {
         for layer in layers.reversed() {
             if var entry = layer.entry(at: path) {
-                if case .hardlink(let target) = entry.kind, let file = layer.entry(at: target) {
-                    entry.kind = file.kind
-                }
+                if let target = entry.linkTarget, let file = layer.entry(at: target) { entry.kind = file.kind }
                 return entry.isWhiteout ? nil : entry
             }
             var parent = split(path).parent

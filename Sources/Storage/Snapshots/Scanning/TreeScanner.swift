@@ -79,7 +79,7 @@ struct TreeScanner {
         while let path = pending.popLast() {
             let directory = try root.directory(beneath: path)
             for name in try directory.names(display(path)) {
-                let childPath = path.isEmpty ? name : path + [UInt8(ascii: "/")] + name
+                let childPath = LayerEntry.path(of: name, in: path)
                 guard childPath.count <= LayerManifest.pathBytesMax else {
                     throw .unsupported(path: display(childPath), "its path is longer than 4,095 bytes")
                 }
@@ -275,8 +275,7 @@ struct TreeScanner {
         for indices in groups.values where indices.count > 1 {
             let sorted = indices.sorted { entries[$0].path.lexicographicallyPrecedes(entries[$1].path) }
             for index in sorted.dropFirst() {
-                var first = entries[sorted[0]]
-                first.path = entries[index].path
+                let first = entries[sorted[0]].at(entries[index].path)
                 // They differ if the file was written to during the scan.
                 if first == entries[index] { entries[index].kind = .hardlink(target: entries[sorted[0]].path) }
             }

@@ -255,7 +255,7 @@ package struct ArchiveLayout {
             try describe(inode, as: member)
             return inode
         }
-        let full = path.isEmpty ? name : path + [UInt8(ascii: "/")] + name
+        let full = LayerEntry.path(of: name, in: path)
         guard let found = try? lower.resolve(full, followsLast: false).node, !found.isDirectory
         else { throw refuse(member, "it is a hard link to \(shown), which is not there") }
         linksLowerFiles = true
@@ -271,7 +271,7 @@ package struct ArchiveLayout {
         var pending: [(node: Node, path: [UInt8], isBelowOpaque: Bool)] = [(root, [], false)]
         func enter(_ node: Node, _ path: [UInt8], _ isBelowOpaque: Bool) {
             for (name, child) in node.children {
-                pending.append((child, path.isEmpty ? name : path + [UInt8(ascii: "/")] + name, isBelowOpaque))
+                pending.append((child, LayerEntry.path(of: name, in: path), isBelowOpaque))
             }
         }
         while let (node, path, isBelowOpaque) = pending.popLast() {
@@ -283,8 +283,7 @@ package struct ArchiveLayout {
                 }
                 continue
             }
-            var entry = inode.entry
-            entry.path = path
+            var entry = inode.entry.at(path)
             if entry.isDirectory {
                 // A whiteout beside a directory of the same name means that the directory replaces the lower one.
                 let isOpaque = !path.isEmpty && (node.isOpaque || node.isWhiteout)
