@@ -88,8 +88,8 @@ package struct ChunkMerge: Sendable {
     private let pieces: [ChunkOutline.Piece]
     private let known: KnownPieces
     /// The pieces to download, as indices into all pieces of the request.
-    package let wanted: [Range<Int>]
-    package let wantedBytes: Int
+    package private(set) var wanted: [Range<Int>] = []
+    package private(set) var wantedBytes: Int = 0
 
     /// Plans the merge from a holder's outline of chunks with these lengths.
     ///
@@ -97,8 +97,6 @@ package struct ChunkMerge: Sendable {
     package init(
         _ pieces: [ChunkOutline.Piece], chunkLengths: [Int], known: KnownPieces
     ) throws(TransferError) {
-        var wanted: [Range<Int>] = []
-        var bytes = 0
         var next = pieces.startIndex
         for length in chunkLengths {
             var rest = length
@@ -111,15 +109,13 @@ package struct ChunkMerge: Sendable {
             }
         }
         guard next == pieces.endIndex else { throw .malformedMessage("an outline longer than its chunks") }
-        for (index, piece) in pieces.enumerated() where !known.contains(piece) {
-            bytes += piece.length
-            wanted.append(ordinal: index)
-        }
         self.pieces = pieces
         self.chunkLengths = chunkLengths
         self.known = known
-        self.wanted = wanted
-        wantedBytes = bytes
+        for (index, piece) in pieces.enumerated() where !known.contains(piece) {
+            wantedBytes += piece.length
+            wanted.append(ordinal: index)
+        }
     }
 
     /// Assembles the chunks in order from the bytes of the wanted pieces.

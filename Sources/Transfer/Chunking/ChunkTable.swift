@@ -34,17 +34,14 @@ package struct ChunkTable: Sendable {
         var key: Key { Key(digest: digest, length: length) }
     }
 
-    package let chunks: [Chunk]
+    package private(set) var chunks: [Chunk] = []
     /// The total size of the distinct chunks.
-    package let bytes: Int64
+    package private(set) var bytes: Int64 = 0
     /// The locations after the first, by ordinal.
-    private let more: [Int: [Location]]
+    private var more: [Int: [Location]] = [:]
 
     package init(_ manifest: LayerManifest) {
-        var chunks: [Chunk] = []
-        var more: [Int: [Location]] = [:]
         var ordinals: [Key: Int] = [:]
-        var bytes: Int64 = 0
         for (entry, value) in manifest.entries.enumerated() {
             guard case .file(let size, let content) = value.kind else { continue }
             content.forEachChunk(size: size) { _, offset, length, digest in
@@ -59,9 +56,6 @@ package struct ChunkTable: Sendable {
                 }
             }
         }
-        self.chunks = chunks
-        self.more = more
-        self.bytes = bytes
     }
 
     /// Returns all locations of a chunk in order.

@@ -61,7 +61,6 @@ package struct PackAssembler: Sendable {
         defer {
             open = nil
             parts = []
-            count = 0
         }
         return ReceivedPack(
             request: pack.request, coding: pack.coding, plainBytes: pack.plainBytes, encodedBytes: pack.encodedBytes,

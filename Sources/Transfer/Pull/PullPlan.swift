@@ -162,8 +162,7 @@ package struct PullPlan: Sendable {
             precondition(states[number] == .checking, "request \(number) was rejected and is \(states[number])")
             states[number] = .waiting
             queue.append(number)
-            let isNew = index(of: holder) != nil
-            return (isNew ? [.drop(holder, .corrupt)] : []) + remove(holder, at: now)
+            return (isActive(holder) ? [.drop(holder, .corrupt)] : []) + remove(holder, at: now)
         case .left(let holder): return remove(holder, at: now)
         case .tick:
             var stalled: [Holder] = []
@@ -216,7 +215,7 @@ package struct PullPlan: Sendable {
             isOver = true
             for index in active.indices where active[index].inFlight.count < window(of: active[index]) {
                 guard let number = queue.popLast() else { break }
-                send(number, index, copies: 1, at: now, &effects)
+                effects.append(send(number, index, copies: 1, at: now))
                 isOver = false
             }
         }
@@ -224,9 +223,7 @@ package struct PullPlan: Sendable {
         return effects
     }
 
-    private mutating func send(
-        _ number: Int, _ index: Int, copies: Int, at now: MonotonicInstant, _ effects: inout [Effect]
-    ) {
+    private mutating func send(_ number: Int, _ index: Int, copies: Int, at now: MonotonicInstant) -> Effect {
         let before = copies == 1 ? State.waiting : .inFlight(copies: copies - 1)
         precondition(states[number] == before, "request \(number) is being sent and is \(states[number])")
         states[number] = .inFlight(copies: copies)
@@ -235,7 +232,7 @@ package struct PullPlan: Sendable {
             active[index].lastArrival = now
         }
         active[index].inFlight.append(number)
-        effects.append(.send(active[index].holder, requests[number]))
+        return .send(active[index].holder, requests[number])
     }
 
     /// Duplicates the last requests of slower holders to idle holders.
@@ -253,7 +250,7 @@ package struct PullPlan: Sendable {
                 if seconds > best?.seconds ?? 0 { best = (last, seconds) }
             }
             guard let best, best.seconds > 2 * Double(requests[best.number].bytes) / own else { continue }
-            send(best.number, index, copies: 2, at: now, &effects)
+            effects.append(send(best.number, index, copies: 2, at: now))
         }
     }
 

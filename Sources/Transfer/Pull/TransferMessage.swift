@@ -75,6 +75,11 @@ package enum TransferMessage: Sendable, Hashable {
 
     package func encoded() -> [UInt8] {
         var writer = CanonicalWriter()
+        func begin(_ tag: Tag, _ request: Int, _ ranges: [Range<Int>]? = nil) {
+            writer.append(tag.rawValue)
+            writer.append(number: UInt64(request))
+            if let ranges { Self.encode(ranges, into: &writer) }
+        }
         switch self {
         case .part(let bytes):
             writer.append(Tag.part.rawValue)
@@ -83,36 +88,24 @@ package enum TransferMessage: Sendable, Hashable {
         case .manifest(let total):
             writer.append(Tag.manifest.rawValue)
             writer.append(number: UInt64(total))
-        case .want(let request, let ranges), .getOutline(let request, let ranges):
-            if case .want = self { writer.append(Tag.want.rawValue) } else { writer.append(Tag.getOutline.rawValue) }
-            writer.append(number: UInt64(request))
-            Self.encode(ranges, into: &writer)
+        case .want(let request, let ranges): begin(.want, request, ranges)
+        case .getOutline(let request, let ranges): begin(.getOutline, request, ranges)
         case .outline(let request, let pieces):
-            writer.append(Tag.outline.rawValue)
-            writer.append(number: UInt64(request))
+            begin(.outline, request)
             writer.append(number: UInt64(pieces.count))
             for piece in pieces {
                 writer.append(number: UInt64(piece.length))
-                for shift in stride(from: UInt64(56), through: 0, by: -8) {
-                    writer.append(UInt8(truncatingIfNeeded: piece.key >> shift))
-                }
+                withUnsafeBytes(of: piece.key.bigEndian) { writer.append($0) }
             }
         case .wantPieces(let request, let ranges, let pieces):
-            writer.append(Tag.wantPieces.rawValue)
-            writer.append(number: UInt64(request))
-            Self.encode(ranges, into: &writer)
+            begin(.wantPieces, request, ranges)
             Self.encode(pieces, into: &writer)
         case .wantPatch(let request, let ranges, let base):
-            writer.append(Tag.wantPatch.rawValue)
-            writer.append(number: UInt64(request))
-            Self.encode(ranges, into: &writer)
+            begin(.wantPatch, request, ranges)
             base.encode(into: &writer)
-        case .noBase(let request):
-            writer.append(Tag.noBase.rawValue)
-            writer.append(number: UInt64(request))
+        case .noBase(let request): begin(.noBase, request)
         case .pack(let pack):
-            writer.append(Tag.pack.rawValue)
-            writer.append(number: UInt64(pack.request))
+            begin(.pack, pack.request)
             writer.append(pack.coding.rawValue)
             writer.append(number: UInt64(pack.plainBytes))
             writer.append(number: UInt64(pack.encodedBytes))
