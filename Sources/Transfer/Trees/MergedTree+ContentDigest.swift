@@ -71,7 +71,8 @@ extension MergedTree {
         return found
     }
 
-    static func joined(_ components: [[UInt8]]) -> [UInt8] {
+    /// Joins components to a relative path.
+    package static func joined(_ components: [[UInt8]]) -> [UInt8] {
         [UInt8](components.joined(separator: [UInt8(ascii: "/")]))
     }
 

@@ -79,7 +79,7 @@ extension MergedTree {
     }
 
     /// Splits a path into components, without empty ones and `.`.
-    static func components(_ path: some Collection<UInt8>) -> [[UInt8]] {
+    package static func components(_ path: some Collection<UInt8>) -> [[UInt8]] {
         path.split(separator: UInt8(ascii: "/")).map { [UInt8]($0) }.filter { $0 != [UInt8(ascii: ".")] }
     }
 }

@@ -59,6 +59,14 @@ final class LayerFileReader {
         }
     }
 
+    /// Returns a verified byte range of a regular file; none for another type of entry.
+    func bytes(of entry: LayerEntry, range: Range<Int64>) throws -> [UInt8] {
+        guard case .file(let size, let content) = entry.kind else { return [] }
+        var bytes: [UInt8] = []
+        try read(entry.path, size: size, content: content, range: range) { bytes += $0 }
+        return bytes
+    }
+
     /// The verified bytes of a chunk; valid until the next call.
     func chunk(
         _ digest: Digest, length: Int, at offset: Int64, of file: FileDescriptor, _ path: [UInt8]

@@ -119,8 +119,7 @@ struct LayerMaterializer: Sendable {
     /// Sets the owner first, because that clears setuid bits and capabilities, and the times last.
     private static func setMetadata(of entry: LayerEntry, at target: DirectoryEntry) throws(SnapshotError) {
         try target.perform("fchownat") { fchownat($0, $1, entry.uid, entry.gid, AT_SYMLINK_NOFOLLOW) }
-        var isLink = false
-        if case .symlink = entry.kind { isLink = true }
+        let isLink: Bool = if case .symlink = entry.kind { true } else { false }
         // Only this process creates the entry, and it is not a symbolic link, so the call cannot follow one.
         if !isLink { try target.perform("fchmodat") { fchmodat($0, $1, mode_t(entry.mode), 0) } }
         for attribute in entry.attributes { try LayerAttributes.set(attribute, at: target) }

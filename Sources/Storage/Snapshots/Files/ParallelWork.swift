@@ -2,6 +2,7 @@ internal import Glibc
 internal import OCI
 internal import Synchronization
 internal import Tasks
+internal import Transfer
 
 /// Runs work on all CPUs; hashing is CPU-bound when the data is in the page cache.
 enum ParallelWork {
@@ -33,9 +34,7 @@ enum ParallelWork {
 
     /// Hashes ranges of a buffer.
     static func hash(_ bytes: UnsafeRawBufferPointer, _ ranges: [Range<Int>]) -> [Digest] {
-        guard ranges.count >= rangesMin else {
-            return ranges.map { Digest.of(UnsafeRawBufferPointer(rebasing: bytes[$0])) }
-        }
+        guard ranges.count >= rangesMin else { return ContentChunker.hash(bytes, ranges) }
         let source = SharedBytes(bytes: bytes)
         let results = Mutex([Digest?](repeating: nil, count: ranges.count))
         BlockingThread.forEach(ranges.count) { index in

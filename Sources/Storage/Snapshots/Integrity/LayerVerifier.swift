@@ -87,12 +87,8 @@ package struct LayerVerifier: Sendable {
     ///
     /// - Throws: `SnapshotError.corruptLayer` if the bytes are damaged.
     package func read(_ node: MergedTree.Node, range: Range<Int64>) throws -> [UInt8] {
-        guard case .file(let size, let content) = node.kind, let layer = node.layer else { return [] }
-        var bytes: [UInt8] = []
-        try LayerFileReader(layer, in: store).read(node.entry.path, size: size, content: content, range: range) {
-            bytes += $0
-        }
-        return bytes
+        guard let layer = node.layer else { return [] }
+        return try LayerFileReader(layer, in: store).bytes(of: node.resolvedEntry, range: range)
     }
 
     private static func batches(of manifest: LayerManifest) -> [Batch] {

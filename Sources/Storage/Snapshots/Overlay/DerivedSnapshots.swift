@@ -85,9 +85,8 @@ package struct DerivedSnapshots: Sendable {
     /// whose time alone changed are omitted (client/mergediff_test.go in BuildKit v0.33, "shuffling files back and
     /// forth"), although a build's own layers keep them for later steps.
     package func diff(lower: LayerChain, upper: LayerChain) throws -> LayerChain {
-        let shared = lower.layers.map(\.id)
-        if upper.layers.count >= shared.count, upper.layers.prefix(shared.count).map(\.id) == shared {
-            return try withoutTouchedDirectories(upper, from: shared.count)
+        if upper.layers.map(\.id).starts(with: lower.layers.map(\.id)) {
+            return try withoutTouchedDirectories(upper, from: lower.layers.count)
         }
         let pinned = upper.layers.map(\.id)
         try store.pin(pinned)

@@ -130,10 +130,10 @@ struct TreeScanner {
 
     /// Returns the `unchecked` entries that may have extended attributes.
     private func uncheckedWithAttributes(_ root: FileDescriptor) throws(SnapshotError) -> [Int] {
-        let (indices, entries, batch, isMount) = (unchecked, entries, Self.batchEntries, form == .exact)
+        let (indices, entries, isMount) = (unchecked, entries, form == .exact)
         let found = Mutex<[Int]>([])
-        try ParallelWork.forEach((indices.count + batch - 1) / batch) { turn throws(SnapshotError) in
-            for index in indices[(turn * batch)..<min(indices.count, (turn + 1) * batch)] {
+        try ParallelWork.forEach(indices.count, inBatchesOf: Self.batchEntries) { batch throws(SnapshotError) in
+            for index in indices[batch] {
                 let path = entries[index].path
                 let exist: Bool?
                 if isMount {
@@ -177,7 +177,10 @@ struct TreeScanner {
         switch type {
         case S_IFDIR: kind = .directory(isOpaque: isOpaque)
         case S_IFREG: kind = file(at: path, status)
-        case S_IFLNK: kind = .symlink(target: try linkTarget(of: child))
+        case S_IFLNK:
+            let target = try SnapshotError.converting(
+                child.directory.readLink(child.name.cString, shown: display(path)))
+            kind = .symlink(target: target)
         case S_IFCHR: kind = .characterDevice(major: device.major, minor: device.minor)
         case S_IFBLK: kind = .blockDevice(major: device.major, minor: device.minor)
         case S_IFIFO: kind = .fifo
@@ -227,11 +230,8 @@ struct TreeScanner {
             contents.withLock { $0[index] = content }
         }
         let small = files.indices.filter { files[$0].size < Self.largeBytes }
-        let batch = Self.batchEntries
-        try ParallelWork.forEach((small.count + batch - 1) / batch) { turn throws(SnapshotError) in
-            for index in small[(turn * batch)..<min(small.count, (turn + 1) * batch)] {
-                try read(index, ContentChunker.hash)
-            }
+        try ParallelWork.forEach(small.count, inBatchesOf: Self.batchEntries) { batch throws(SnapshotError) in
+            for index in small[batch] { try read(index, ContentChunker.hash) }
         }
         for index in files.indices where files[index].size >= Self.largeBytes { try read(index, ParallelWork.hash) }
         for (file, content) in zip(files, contents.withLock { $0 }) {
@@ -241,10 +241,6 @@ struct TreeScanner {
             for link in file.links { entries[link].kind = .file(size: file.size, content: content) }
         }
         return withAttributes.withLock { $0 }
-    }
-
-    private func linkTarget(of child: DirectoryEntry) throws(SnapshotError) -> [UInt8] {
-        try SnapshotError.converting(child.directory.readLink(child.name.cString, shown: display(child.path)))
     }
 
     /// Reads the attributes that belong in the layer, and whether overlayfs' opaque marker is set.

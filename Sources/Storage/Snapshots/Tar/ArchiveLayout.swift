@@ -70,6 +70,7 @@ package struct ArchiveLayout {
             return
         }
         let (parent, path) = try directory(components.dropLast(), of: member)
+        let nameStart: Int = path.isEmpty ? 0 : path.count + 1
         if name == Self.opaqueName {
             parent.isOpaque = true
             return
@@ -79,10 +80,10 @@ package struct ArchiveLayout {
         if name.starts(with: Self.whiteoutPrefix) {
             let target = Array(name.dropFirst(Self.whiteoutPrefix.count))
             if let why = LayerManifest.validationError(inName: target[...]) { throw refuse(member, why) }
-            try child(target, of: parent, at: Self.pathBytes(path, target), for: member).isWhiteout = true
+            try child(target, of: parent, at: nameStart + target.count, for: member).isWhiteout = true
             return
         }
-        let node = try child(name, of: parent, at: Self.pathBytes(path, name), for: member)
+        let node = try child(name, of: parent, at: nameStart + name.count, for: member)
         let kind: LayerEntry.Kind
         switch member.kind {
         case .directory: kind = .directory(isOpaque: false)
@@ -117,10 +118,6 @@ package struct ArchiveLayout {
         let node = Node()
         parent.children[name] = node
         return node
-    }
-
-    private static func pathBytes(_ parent: [UInt8], _ name: [UInt8]) -> Int {
-        parent.isEmpty ? name.count : parent.count + 1 + name.count
     }
 
     /// Counts an entry's link target and attributes against the limits, before any of them is stored.
@@ -221,17 +218,16 @@ package struct ArchiveLayout {
                     parts -= 1
                     metadataBytes -= pathBytes
                 }
-                pending += target.split(separator: UInt8(ascii: "/")).map { Array($0) }
-                    .filter { $0 != [UInt8(ascii: ".")] }.reversed()
+                pending += MergedTree.components(target).reversed()
             default: throw refuse(member, "its parent \(display(name)) is no directory")
             }
         }
-        return (stack.last?.node ?? root, Array(stack.map(\.name).joined(separator: [UInt8(ascii: "/")])))
+        return (stack.last?.node ?? root, MergedTree.joined(stack.map(\.name)))
     }
 
     /// Initialises a parent that the archive omits from the lower layers, or as a default directory.
     private func inherit(_ node: Node, _ path: [[UInt8]]) {
-        let found = try? lower.resolve(path.joined(separator: [UInt8(ascii: "/")]).map { $0 }, followsLast: false).node
+        let found = try? lower.resolve(MergedTree.joined(path), followsLast: false).node
         var entry = SnapshotStore.defaultRoot
         if let found, !node.isWhiteout {
             switch found.kind {

@@ -71,12 +71,7 @@ extension LayerEntry {
 extension SnapshotStore {
     /// Returns up to `count` verified bytes from the start of a file of a pinned layer; none for another type of entry.
     package func start(of entry: LayerEntry, in layer: Digest, count: Int64) throws -> [UInt8] {
-        guard case .file(let size, let content) = entry.kind else { return [] }
-        var bytes: [UInt8] = []
-        try LayerFileReader(layer, in: self).read(entry.path, size: size, content: content, range: 0..<min(size, count))
-        {
-            bytes += $0
-        }
-        return bytes
+        guard case .file(let size, _) = entry.kind else { return [] }
+        return try LayerFileReader(layer, in: self).bytes(of: entry, range: 0..<min(size, count))
     }
 }
