@@ -106,6 +106,9 @@ package struct KeyRing<Key: RingKey>: Sendable {
         return first
     }
 
+    /// Returns the position of a key in `entries`.
+    private func index(of key: KeyFingerprint) -> Int? { entries.firstIndex { $0.fingerprint == key } }
+
     package func isRemoved(_ key: KeyFingerprint) -> Bool { removed.contains { $0.fingerprint == key } }
 
     /// Whether a node that has proved its identity and this key may connect at `now`, in Unix seconds.
@@ -121,7 +124,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
     package mutating func install(_ key: Key, keysMax: Int = keysMax) throws(KeyRingError) {
         let fingerprint = key.fingerprint
         guard !isRemoved(fingerprint) else { throw .retired(fingerprint) }
-        guard !entries.contains(where: { $0.fingerprint == fingerprint }) else { return }
+        guard index(of: fingerprint) == nil else { return }
         guard installed.count < keysMax else { throw .full(keysMax: keysMax) }
         entries.append(Entry(key: key))
         sort()
@@ -132,9 +135,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
 
     /// Makes an installed key the primary key.
     package mutating func use(_ fingerprint: KeyFingerprint) throws(KeyRingError) {
-        guard let index = entries.firstIndex(where: { $0.fingerprint == fingerprint }) else {
-            throw .unknown("\(fingerprint)")
-        }
+        guard let index = index(of: fingerprint) else { throw .unknown("\(fingerprint)") }
         guard !entries[index].isRetired else { throw .retired(fingerprint) }
         guard index > 0 else { return }
         entries[index].generation = min(highestGeneration + 1, Self.generationsEnd - 1)
@@ -147,9 +148,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
     package mutating func remove(
         _ fingerprint: KeyFingerprint, graceSeconds: UInt64, now: UInt64, members: [PeerID] = []
     ) throws(KeyRingError) {
-        guard let index = entries.firstIndex(where: { $0.fingerprint == fingerprint }) else {
-            throw .unknown("\(fingerprint)")
-        }
+        guard let index = index(of: fingerprint) else { throw .unknown("\(fingerprint)") }
         guard index > 0 else { throw .seals(fingerprint) }
         let until = Self.graceEnd(graceSeconds, now)
         entries[index].retiredUntil = min(entries[index].retiredUntil ?? until, until)
@@ -204,9 +203,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
         addFormerMembers(other.formerMembers.sorted())
         if entries.allSatisfy({ isRemoved($0.fingerprint) }) {
             // The other ring's fallback key has expired here and is needed again.
-            for entry in other.installed where !entries.contains(where: { $0.fingerprint == entry.fingerprint }) {
-                entries.append(entry)
-            }
+            for entry in other.installed where index(of: entry.fingerprint) == nil { entries.append(entry) }
         }
         for entry in entries where isRemoved(entry.fingerprint) { recordRemoval(entry.rank) }
         settle(until)
@@ -219,7 +216,7 @@ package struct KeyRing<Key: RingKey>: Sendable {
     }
 
     private mutating func take(_ entry: Entry, until: UInt64, now: UInt64) {
-        if let index = entries.firstIndex(where: { $0.fingerprint == entry.fingerprint }) {
+        if let index = index(of: entry.fingerprint) {
             entries[index].generation = max(entries[index].generation, entry.generation)
         } else if !isRemoved(entry.fingerprint), entry.opens(at: now) {
             entries.append(
@@ -270,17 +267,12 @@ extension KeyRing: Equatable {
     /// Compares the grace periods and the former members too, in which two members that agree may differ.
     package static func == (left: KeyRing, right: KeyRing) -> Bool {
         left.agrees(with: right) && left.formerMembers == right.formerMembers
-            && left.entries.elementsEqual(right.entries) {
-                $0.fingerprint == $1.fingerprint && $0.generation == $1.generation && $0.retiredUntil == $1.retiredUntil
-            }
+            && left.entries.elementsEqual(right.entries) { $0.rank == $1.rank && $0.retiredUntil == $1.retiredUntil }
     }
 
     /// Whether both rings have the same installed, primary and removed keys.
     package func agrees(with other: KeyRing) -> Bool {
-        mapKey == other.mapKey && removed == other.removed
-            && installed.elementsEqual(other.installed) {
-                $0.fingerprint == $1.fingerprint && $0.generation == $1.generation
-            }
+        mapKey == other.mapKey && removed == other.removed && installed.map(\.rank) == other.installed.map(\.rank)
     }
 }
 

@@ -164,7 +164,10 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         case .exchangeAnswered(let number, let theirs): answered(number, theirs, moment)
         case .exchangeFailed(let number, let wasReached): failed(number, wasReached: wasReached)
         case .ordered(let token, let order): begin(order, token, moment)
-        case .notPersisted: rollBack()
+        case .notPersisted:
+            // The shell reports a failed write at once, so `persisted` is still the previous ring.
+            ring = persisted
+            finish(.notPersisted)
         }
         let next = command == nil ? sweepAt : min(sweepAt, moment.now + settings.pollInterval)
         effects.append(.wake(at: next))
@@ -177,14 +180,6 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         ring = fresh
         command?.agreed = []
         effects.append(.adopt(fresh, cause))
-    }
-
-    /// Restores the persisted ring.
-    ///
-    /// The shell reports a failed write at once, so `persisted` is still the previous ring.
-    private mutating func rollBack() {
-        ring = persisted
-        finish(.notPersisted)
     }
 
     /// Records that the last adopted ring is on disk.

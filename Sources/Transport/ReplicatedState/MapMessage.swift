@@ -74,10 +74,9 @@ package enum MapMessage: Hashable, Sendable {
     ) -> MapMessage? {
         switch self {
         case .broadcast, .repair: return .stored(witnessSets: witnessSets)
-        case .compare(let checksums):
-            let differences = checksums.keys.sorted().compactMap { name -> Difference? in
-                guard let map = maps[name], map.checksum != checksums[name] else { return nil }
-                return Difference(map: name, count: map.count, bucketChecksums: map.bucketChecksums)
+        case .compare:
+            let differences = differing(among: maps).sorted { $0.key < $1.key }.map { name, map in
+                Difference(map: name, count: map.count, bucketChecksums: map.bucketChecksums)
             }
             return .differences(differences, isCurrent: isCurrent, witnessSets: witnessSets)
         case .list(let name, let buckets): return .listed(maps[name]?.fingerprints(in: buckets) ?? [])
