@@ -13,7 +13,7 @@ internal import Tasks
 /// Blobs and layers are stored once for all scopes, and any manifest can name their digests. A build may use a stored
 /// blob only if its source has sent all of its bytes at some time, and a layer only if such a blob has its diff ID.
 /// Otherwise the source must send the blob now. The root scope uses every stored blob, so `require` does nothing there,
-/// and what lacks a proof gets an access mark instead. See docs/explanation/security.md.
+/// and what lacks a proof gets an access mark instead. See docs/dev/access.md.
 package struct BlobAccess: Sendable {
     /// The supplier of all official images; no repository has this name.
     private static let officialSupplier = "official images"
