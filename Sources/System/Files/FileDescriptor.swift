@@ -120,9 +120,6 @@ package final class FileDescriptor: Sendable {
         return isReadable()
     }
 
-    /// Starts to read the beginning of the file into the page cache, so that the reads of many small files overlap.
-    package func startReadahead() { _ = posix_fadvise(number, 0, 256 << 10, POSIX_FADV_WILLNEED) }
-
     /// Starts to write back dirty pages, so that syncing several files later takes a single journal commit.
     package func startWriteback() { _ = linux_start_writeback(number) }
 
@@ -139,11 +136,6 @@ package final class FileDescriptor: Sendable {
         // A repaired text would name another file.
         guard path.utf8.elementsEqual(bytes) else { throw SystemError("open", shown, code: EILSEQ) }
         return path
-    }
-
-    /// Returns the current absolute path of an entry of this directory as a C string, which need not be UTF-8.
-    package func currentPath(of name: [CChar]) throws(SystemError) -> [CChar] {
-        try readLink(procPath, shown: procPath).map { CChar(bitPattern: $0) } + [CChar(UInt8(ascii: "/"))] + name
     }
 
     /// Reads to end of file, or returns nil if there are more than `bytesMax` bytes; `name` is for error messages.
