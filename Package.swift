@@ -151,7 +151,7 @@ let package = Package(
         target("Gossip", ["ClusterModel"], settings: core),
         target("Scheduler", ["Admission", "CacheMap", "ClusterModel", "LLB", "OCI", "Solver"]),
         target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", "Transfer", protobuf]),
-        target("Transfer", ["ClusterModel", "OCI", "PathPatterns", "Varints"], settings: core),
+        target("Transfer", ["ClusterModel", "GoFormats", "OCI", "PathPatterns", "Varints"], settings: core),
 
         // Containers and file operations.
         target(
@@ -326,7 +326,7 @@ let package = Package(
             ]),
         target(
             "FileSync", in: "Sources/API",
-            ["Files", "Interfaces", "OCI", "PathPatterns", "Protos", "Tasks", "Transfer", deque, protobuf]),
+            ["Files", "GoFormats", "Interfaces", "OCI", "PathPatterns", "Protos", "Tasks", "Transfer", deque, protobuf]),
         target(
             "GRPCTransport", in: "Sources/API",
             [

@@ -37,6 +37,12 @@ struct BuildComparisonTests {
             .map { "\($0.path) \($0.text)" }.joined(separator: "; ")
     }
 
+    @Test(arguments: ["d/\u{301}a", "d/\u{301}*"])
+    func `a selection includes a name that starts with a combining mark`(path: String) throws {
+        let selection = ContentSelection(path: path, allowsWildcards: true, followsSymlinks: false)
+        #expect(try Self.changes("d/ d/\u{301}a=1", "d/ d/\u{301}a=2", selection) == "d/\u{301}a changed")
+    }
+
     @Test func `listings name the files that a step reads, or only the directory if it has too many`() throws {
         let sources = ContentSelection(path: "/", followsSymlinks: false, includePatterns: ["**/*.c"])
         let cases: [(String, String)] = [

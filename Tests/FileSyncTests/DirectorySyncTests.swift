@@ -198,6 +198,16 @@ internal import Testing
         #expect(names.map(target.text) == ["3", "2"])
     }
 
+    @Test func `a followed link whose name starts with a combining mark is sent with its target`() async throws {
+        let (source, target) = (try TestTree(), try TestTree())
+        try source.directory("d")
+        try source.file("\u{301}b", "found")
+        source.symlink("d/\u{301}a", to: "../\u{301}b")
+        let sender = DirectorySender(root: source.path, followPaths: ["d/\u{301}a"])
+        _ = try await Exchange.run(sender, DirectoryReceiver(root: target.path))
+        #expect(target.text("d/\u{301}a") == "found")
+    }
+
     @Test func `Go modes and kernel modes round-trip`() {
         for type in [S_IFREG, S_IFDIR, S_IFLNK, S_IFCHR, S_IFBLK, S_IFIFO, S_IFSOCK] {
             for bits: UInt32 in [0o644, 0o755, 0o4755, 0o2711, 0o1777, 0] {

@@ -85,6 +85,15 @@ internal import Worker
         truncate -s 1M d/sparse
         """
 
+    @Test(arguments: ["/d/\u{301}a", "/d/\u{301}*", "/?/\u{301}a"])
+    func `a name that starts with a combining mark is copied`(source: String) async throws {
+        let files = try Files()
+        defer { files.close() }
+        let tree = try files.tree(#"mkdir d; echo 1 > "d/$(printf '\314\201')a""#)
+        let result = try await files.run([Self.copy(source, "/x/")], [.scratch, tree])
+        #expect(try files.look(result, "find . -type f") == "./x/\u{301}a\n")
+    }
+
     @Test(arguments: [
         // source, destination, expected path
         ("/f", "/x", "x"), ("/f", "/x/", "x/f"), ("/f", "/there", "there/f"), ("/f", "/new/deep/y", "new/deep/y"),

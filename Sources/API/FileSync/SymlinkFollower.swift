@@ -1,4 +1,5 @@
 internal import Glibc
+internal import GoFormats
 internal import PathPatterns
 
 /// Finds every path visited when resolving paths through symbolic links, confined to one root.
@@ -32,7 +33,7 @@ struct SymlinkFollower {
                 resolved.insert(Array(".".utf8))
                 continue
             }
-            waiting += try step(path.split(separator: "/").map(String.init))
+            waiting += try step(GoPath.components(path))
         }
     }
 
@@ -70,6 +71,6 @@ struct SymlinkFollower {
     private func target(of name: String, in directory: DirectoryHandle) throws -> String? {
         guard let found = try? directory.stat(name), found.st_mode & S_IFMT == S_IFLNK else { return nil }
         let link = String(decoding: try directory.readLink(name), as: UTF8.self)
-        return link.hasPrefix("/") ? link : SyncPath.join(directory.path, link)
+        return GoPath.isAbsolute(link) ? link : SyncPath.join(directory.path, link)
     }
 }

@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// Rules for the paths of a list of entries: relative, clean, in component order.
 package enum SyncPath {
     /// Linux: PATH_MAX without the final zero.
@@ -39,10 +41,6 @@ package enum SyncPath {
     ///
     /// A `..` at the root has no effect.
     package static func confined(_ path: String) -> String {
-        var components: [Substring] = []
-        for component in path.split(separator: "/") where component != "." {
-            if component == ".." { _ = components.popLast() } else { components.append(component) }
-        }
-        return components.joined(separator: "/")
+        GoPath.components(GoPath.rooted(path)).joined(separator: "/")
     }
 }

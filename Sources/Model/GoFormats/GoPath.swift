@@ -7,7 +7,8 @@ package enum GoPath {
         path.utf8.split(separator: UInt8(ascii: "/")).map { String(decoding: $0, as: UTF8.self) }
     }
 
-    private static func isAbsolute(_ path: String) -> Bool { path.utf8.first == UInt8(ascii: "/") }
+    /// Whether the path starts with a slash, also one before a combining mark.
+    package static func isAbsolute(_ path: String) -> Bool { path.utf8.first == UInt8(ascii: "/") }
 
     /// Returns the shortest equivalent path, like `path.Clean`.
     package static func clean(_ path: String) -> String {

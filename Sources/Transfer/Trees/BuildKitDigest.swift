@@ -1,3 +1,4 @@
+internal import GoFormats
 package import OCI
 internal import PathPatterns
 
@@ -107,7 +108,7 @@ struct PatternWalk {
         self.digests = digests
         self.selector = selector
         filter = try selector.filter()
-        let components = selector.path.split(separator: "/").map(String.init).filter { $0 != "." }
+        let components = GoPath.components(selector.path).filter { $0 != "." }
         path = components.map { "/" + $0 }.joined()
         let plain = selector.isPattern ? components.prefix { !GoPattern.hasWildcards($0) } : components[...]
         prefix = plain.map { "/" + $0 }.joined()
@@ -119,11 +120,11 @@ struct PatternWalk {
             return Digest.of([])
         }
         try visit(start.node, at: prefix, in: tree)
-        let name = path.split(separator: "/").last
-        if selected.count == 1, selected[0].path.split(separator: "/").last == name { return selected[0].digest }
+        let name = GoPath.components(path).last
+        if selected.count == 1, GoPath.components(selected[0].path).last == name { return selected[0].digest }
         var hasher = DigestHasher()
         for entry in selected {
-            let key = entry.path.dropFirst(prefix.count).utf8.map { $0 == UInt8(ascii: "/") ? 0 : $0 }
+            let key = entry.path.utf8.dropFirst(prefix.utf8.count).map { $0 == UInt8(ascii: "/") ? 0 : $0 }
             hasher.update(key.isEmpty ? [0] : key)
             hasher.update(entry.digest.description.utf8)
         }
@@ -164,11 +165,14 @@ struct PatternWalk {
 
     /// Returns the path relative to the selected directory, or nil if the patterns do not match it.
     private mutating func relativePath(of entryPath: String) -> String? {
-        guard let patterns else { return String(entryPath.dropFirst(path.count + 1)) }
-        if let matched, entryPath.hasPrefix(matched + "/") { return String(entryPath.dropFirst(matched.count + 1)) }
-        let components = entryPath.split(separator: "/")
+        func below(_ parent: String) -> String {
+            String(decoding: entryPath.utf8.dropFirst(parent.utf8.count + 1), as: UTF8.self)
+        }
+        guard let patterns else { return below(path) }
+        if let matched, entryPath.utf8.starts(with: (matched + "/").utf8) { return below(matched) }
+        let components = GoPath.components(entryPath)
         guard components.count == patterns.count,
-            zip(patterns, components).allSatisfy({ $0.matches(String($1)) })
+            zip(patterns, components).allSatisfy({ $0.matches($1) })
         else { return nil }
         matched = entryPath
         return ""

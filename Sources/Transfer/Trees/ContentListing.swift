@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import OCI
 internal import PathPatterns
 
@@ -97,7 +98,7 @@ package struct ContentListing: Sendable, Hashable {
             let paths =
                 selector.isPattern
                 ? try tree.matches(of: selector.path)
-                : [selector.path.split(separator: "/").filter { $0 != "." }.map { Array($0.utf8) }]
+                : [GoPath.components(selector.path).filter { $0 != "." }.map { Array($0.utf8) }]
             for path in paths.map(MergedTree.joined) {
                 let node = try tree.resolve(path, followsLast: selector.followsSymlinks).node
                 let filter = node.isDirectory ? patterns.map { ($0, "") } : nil

@@ -1,3 +1,4 @@
+internal import GoFormats
 package import OCI
 internal import PathPatterns
 
@@ -41,8 +42,7 @@ extension MergedTree {
     /// Matches a pattern, and adds every path examined to `visited` unless that is nil.
     func matches(of pattern: String, visited: inout Set<[[UInt8]]>?) throws(TreeError) -> [[[UInt8]]] {
         var found: [[[UInt8]]] = [[]]
-        for component in pattern.split(separator: "/") where component != "." {
-            let text = String(component)
+        for text in GoPath.components(pattern) where text != "." {
             var next: [[[UInt8]]] = []
             let matcher: GoPattern?
             do { matcher = GoPattern.hasWildcards(text) ? try GoPattern(text) : nil } catch {

@@ -140,8 +140,7 @@ struct FileActions {
             throw OperationError.notFound(path: action.dest)
         }
         if !copiesContents, isExistingDirectory || isInto {
-            let base = name.split(separator: "/").last.map(String.init) ?? ""
-            path += "/" + base
+            path += "/" + (GoPath.components(name).last ?? "")
         }
         let location = try tree.resolve(path, followsLast: isDirectory)
         let parent = copiesContents ? location : location.parent

@@ -1,5 +1,6 @@
 internal import Files
 internal import Glibc
+internal import GoFormats
 internal import PathPatterns
 internal import Transfer
 
@@ -38,7 +39,7 @@ extension SearchableTree {
     /// Returns the paths that match a pattern with Go wildcards, in byte order; links are followed inside the tree.
     func expand(_ pattern: String) throws -> [String] {
         var found = [""]
-        for component in pattern.split(separator: "/").map(String.init) where component != "." {
+        for component in GoPath.components(pattern) where component != "." {
             let matcher = GoPattern.hasWildcards(component) ? try GoPattern(component) : nil
             var (next, bytes) = ([String](), 0)
             func add(_ path: String) throws {

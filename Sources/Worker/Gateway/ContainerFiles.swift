@@ -1,5 +1,6 @@
 internal import Files
 internal import Glibc
+internal import GoFormats
 internal import Interfaces
 internal import PathPatterns
 
@@ -61,7 +62,7 @@ struct ContainerFiles {
         }
     }
 
-    private static func name(of path: String) -> String { path.split(separator: "/").last.map(String.init) ?? "/" }
+    private static func name(of path: String) -> String { GoPath.components(path).last ?? "/" }
 
     private func stat(at location: RootedTree.Location, name: String) -> FileStat? {
         guard let status = tree.status(location) else { return nil }

@@ -1,5 +1,6 @@
 internal import Foundation
 internal import Glibc
+internal import GoFormats
 internal import Synchronization
 
 /// The destination of one exporter's bytes.
@@ -102,8 +103,8 @@ enum OutputError: Error, Hashable, CustomStringConvertible {
 
     /// Creates a directory and its parents.
     static func makeDirectory(_ path: String) throws(OutputError) {
-        var partial = path.hasPrefix("/") ? "" : "."
-        for component in path.split(separator: "/") {
+        var partial = GoPath.isAbsolute(path) ? "" : "."
+        for component in GoPath.components(path) {
             partial += "/" + component
             guard mkdir(partial, 0o777) == 0 || errno == EEXIST else {
                 throw .cannotWrite(partial, reason: String(cString: strerror(errno)))

@@ -1,6 +1,7 @@
 internal import FileSync
 internal import FoundationEssentials
 internal import GRPCCore
+internal import GoFormats
 internal import Interfaces
 internal import LLB
 internal import OCI
@@ -243,7 +244,7 @@ extension GatewayService {
 enum StatMessage {
     static func stat(_ stat: FileStat) -> Fsutil_Types_Stat {
         .with {
-            $0.path = stat.path.split(separator: "/").last.map(String.init) ?? "/"
+            $0.path = GoPath.components(stat.path).last ?? "/"
             $0.mode = GoFileMode.fromStat(stat.mode)
             $0.uid = stat.uid
             $0.gid = stat.gid

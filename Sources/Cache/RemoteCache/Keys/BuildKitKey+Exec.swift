@@ -104,5 +104,5 @@ extension BuildKitKey {
         return kept.map(\.path).sorted { $0.lexicographicallyPrecedes($1) }.map { String(decoding: $0, as: UTF8.self) }
     }
 
-    private static func names(in path: String) -> [Substring] { GoPath.rooted(path).split(separator: "/") }
+    private static func names(in path: String) -> [String] { GoPath.components(GoPath.rooted(path)) }
 }

@@ -31,7 +31,7 @@ enum IgnoreFile {
                     .invalidAttribute, "\(name):\(index + 1): illegal exclusion pattern: \"!\"; name a path after it")
             }
             var cleaned = GoPath.clean(String(pattern))
-            if cleaned.count > 1, cleaned.hasPrefix("/") { cleaned.removeFirst() }
+            if cleaned != "/", GoPath.isAbsolute(cleaned) { cleaned.unicodeScalars.removeFirst() }
             result.append((isNegated ? "!" : "") + cleaned)
         }
         return result

@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import LLB
 internal import PathPatterns
 
@@ -31,6 +32,6 @@ struct BuildContext {
             return !patterns.hasNegations && excludes.contains(where: ["*", "**", "**/*"].contains)
         }
         if patterns.hasNegations, GoPattern.hasWildcards(path) || patterns.mayNegateBelow(path) { return false }
-        return !path.hasPrefix("/") && patterns.matches(path)
+        return !GoPath.isAbsolute(path) && patterns.matches(path)
     }
 }

@@ -104,7 +104,7 @@ extension StageConversion {
         default: break
         }
         // An empty target resolves to the working directory.
-        let isAbsolute = mount.target.hasPrefix("/")
+        let isAbsolute = GoPath.isAbsolute(mount.target)
         let target = isAbsolute ? mount.target : GoPath.resolve(mount.target, in: stage.directory)
         guard target != "/" else {
             throw DockerfileError(.invalidInstruction, "invalid mount target \(GoText.quoted(target))")

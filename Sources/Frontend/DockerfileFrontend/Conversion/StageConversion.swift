@@ -54,7 +54,7 @@ struct StageConversion {
             stage.variables.environment.set(name, value ?? "")
         }
         let directory = image.config.workingDir ?? "/"
-        stage.directory = directory.hasPrefix("/") ? directory : GoPath.rooted(directory)
+        stage.directory = GoPath.isAbsolute(directory) ? directory : GoPath.rooted(directory)
     }
 
     private mutating func convert(_ step: StagePlan.Step) throws(DockerfileError) {
@@ -109,7 +109,7 @@ struct StageConversion {
 
     private mutating func setDirectory(_ text: String, _ instruction: Instruction) throws(DockerfileError) {
         let path = try expand(text, instruction)
-        if !stage.hasWorkdir, !path.hasPrefix("/") {
+        if !stage.hasWorkdir, !GoPath.isAbsolute(path) {
             draft.linter.report(
                 .workdirRelativePath,
                 "Relative workdir \(GoText.quoted(path)) can have unexpected results if the base image changes",
@@ -118,7 +118,7 @@ struct StageConversion {
         stage.hasWorkdir = true
         // Keep an absolute path as written, including a trailing slash, because it goes into the image config.
         let current = stage.directory
-        let directory = path.isEmpty ? current : path.hasPrefix("/") ? path : GoPath.resolve(path, in: current)
+        let directory = path.isEmpty ? current : GoPath.isAbsolute(path) ? path : GoPath.resolve(path, in: current)
         stage.directory = directory
         stage.image.config.workingDir = directory
         if directory != "/" {

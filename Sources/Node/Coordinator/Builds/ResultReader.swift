@@ -1,5 +1,6 @@
 internal import ClusterModel
 internal import Foundation
+internal import GoFormats
 internal import Interfaces
 internal import OCI
 internal import PathPatterns
@@ -47,11 +48,11 @@ struct ResultReader: Sendable {
 
     func stat(_ path: String, of chain: LayerChain) throws -> FileStat {
         let tree = try snapshots.tree(of: chain)
-        let components = path.split(separator: "/")
+        let components = GoPath.components(path)
         guard let node = components.isEmpty ? tree.root : tree.lookup(path) else {
             throw Self.notFound("lstat", path)
         }
-        return Self.stat(node, name: components.last.map(String.init) ?? "/")
+        return Self.stat(node, name: components.last ?? "/")
     }
 
     private static func notFound(_ verb: String, _ path: String) -> BuildError {
