@@ -33,7 +33,7 @@ package struct CertificatePattern: Sendable, Hashable, CustomStringConvertible {
         let hasWildcard: Bool = value.contains("*")
         let isOneWord: Bool = !value.contains { $0.isWhitespace || $0 == "," }
         switch field {
-        case .dns: return value.allSatisfy { $0.isASCII && ($0.isLetter || $0.isNumber || "-_.*".contains($0)) }
+        case .dns: return value.isAlphanumeric(or: "-_.*")
         case .email: return isOneWord && !namesField(value) && (hasWildcard || value.contains("@"))
         case .uri: return isOneWord && (hasWildcard || value.contains(":"))
         case .commonName, .organization, .organizationalUnit: return !namesField(value)

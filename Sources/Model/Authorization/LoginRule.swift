@@ -1,4 +1,5 @@
 package import ClusterModel
+internal import GoFormats
 
 /// The `[login]` table: how a node with the CA's key exchanges OIDC tokens for certificates.
 package struct LoginSettings: Sendable, Hashable {
@@ -294,11 +295,8 @@ package struct LoginRule: Sendable, Hashable {
         return text.isEmpty ? nil : text
     }
 
-    private static func isPlainInName(_ byte: UInt8) -> Bool { isAlphanumeric(byte) || "-_.@/:+|".utf8.contains(byte) }
-
-    private static func isAlphanumeric(_ byte: UInt8) -> Bool {
-        let character = Character(Unicode.Scalar(byte))
-        return byte < 0x80 && (character.isLetter || character.isNumber)
+    private static func isPlainInName(_ byte: UInt8) -> Bool {
+        byte.isASCIIAlphanumeric || "-_.@/:+|".utf8.contains(byte)
     }
 
     /// Encodes a claim's value for a name, with `~XX` for each byte that the audit log or a revocation treats specially.
@@ -314,7 +312,7 @@ package struct LoginRule: Sendable, Hashable {
     static func scopeName(_ value: String) -> String {
         let isReserved = (childPrefixes + ["guest", "."]).contains { value.utf8.starts(with: $0.utf8) }
         return value.utf8.enumerated().map { index, byte in
-            let isPlain = isAlphanumeric(byte) || "-.".utf8.contains(byte)
+            let isPlain = byte.isASCIIAlphanumeric || "-.".utf8.contains(byte)
             return isPlain && !(isReserved && index == 0) ? String(Unicode.Scalar(byte)) : "_" + hex(byte)
         }.joined()
     }

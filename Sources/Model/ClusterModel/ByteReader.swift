@@ -1,3 +1,4 @@
+internal import GoFormats
 package import OCI
 internal import Varints
 
@@ -122,22 +123,12 @@ package struct ByteReader: Sendable {
     /// Rejects characters that occur in neither host names nor IP addresses.
     package mutating func readAddress() throws(CodecError) -> PeerAddress {
         let host = try readText("host", limit: Self.hostBytesMax)
-        guard !host.isEmpty, host.utf8.allSatisfy(Self.isHostByte) else { throw .invalid(field: "host") }
+        guard !host.isEmpty, host.isAlphanumeric(or: ".:%-_") else { throw .invalid(field: "host") }
         return PeerAddress(host: host, port: try read())
     }
 
     /// Throws unless all bytes have been read.
     package func finish() throws(CodecError) {
         guard remaining == 0 else { throw .trailingBytes }
-    }
-
-    private static func isHostByte(_ byte: UInt8) -> Bool {
-        switch byte {
-        case UInt8(ascii: "0")...UInt8(ascii: "9"), UInt8(ascii: "a")...UInt8(ascii: "z"),
-            UInt8(ascii: "A")...UInt8(ascii: "Z"), UInt8(ascii: "."), UInt8(ascii: ":"), UInt8(ascii: "%"),
-            UInt8(ascii: "-"), UInt8(ascii: "_"):
-            true
-        default: false
-        }
     }
 }

@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// The part of the cache that a build may use, as a path such as `shop/main/pr-7`.
 ///
 /// Scopes form a tree. A build writes only to its own scope, and reads its own and those of its ancestors.
@@ -25,7 +27,7 @@ package struct CacheScope: Hashable, Comparable, Sendable, CustomStringConvertib
 
     private static func isValid(_ name: String) -> Bool {
         (1...nameLengthMax).contains(name.count) && name != "." && name != ".."
-            && name.allSatisfy { $0.isASCII && ($0.isLetter || $0.isNumber || "-_.".contains($0)) }
+            && name.isAlphanumeric(or: "-_.")
     }
 
     /// The stored and wire form, which is empty for the root.

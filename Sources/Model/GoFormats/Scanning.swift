@@ -19,6 +19,22 @@ extension StringProtocol {
         guard let position = firstIndex(of: separator) else { return (String(self), nil) }
         return (String(self[..<position]), String(self[index(after: position)...]))
     }
+
+    /// Whether the text has only ASCII letters, ASCII digits and the ASCII characters in `others`; true if it is empty.
+    @inlinable package func isAlphanumeric(or others: String = "") -> Bool {
+        utf8.allSatisfy { (byte: UInt8) in byte.isASCIIAlphanumeric || others.utf8.contains(byte) }
+    }
+}
+
+extension UInt8 {
+    @inlinable package var isASCIIAlphanumeric: Bool {
+        switch self {
+        case UInt8(ascii: "a")...UInt8(ascii: "z"), UInt8(ascii: "A")...UInt8(ascii: "Z"),
+            UInt8(ascii: "0")...UInt8(ascii: "9"):
+            true
+        default: false
+        }
+    }
 }
 
 extension Character {

@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// The operating system and CPU architecture of an image (OCI image-index spec, `platform`).
 package struct Platform: Hashable, Sendable, Codable {
     package var os: String
@@ -26,9 +28,7 @@ package struct Platform: Hashable, Sendable, Codable {
         if let open = text.firstIndex(of: "("), let close = text.firstIndex(of: ")"), open < close {
             // The version may include features, as in `10.0.1+win32k`.
             let inner = text[text.index(after: open)..<close].split(separator: "+", omittingEmptySubsequences: false)
-            let isName = inner.allSatisfy { part in
-                part.allSatisfy { $0.isASCII && ($0.isLetter || $0.isNumber || "._-".contains($0)) }
-            }
+            let isName = inner.allSatisfy { $0.isAlphanumeric(or: "._-") }
             guard isName, text[text.index(after: close)...].hasPrefix("/") else { return nil }
             self.init(String(text[..<open] + text[text.index(after: close)...]))
             osVersion = inner.first.flatMap { $0.isEmpty ? nil : String($0) }

@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// A fully qualified image reference (distribution/reference grammar).
 ///
 /// `alpine` is `docker.io/library/alpine:latest`. The part before the first `/` is a host if it contains `.` or `:`, or
@@ -53,9 +55,9 @@ package struct Reference: Hashable, Sendable {
             repository = String(rest)
         }
         // The host goes into URLs and proofs as it is, where other characters would make it name another server.
-        guard host.utf8.count <= Self.hostBytesMax,
-            host.utf8.allSatisfy({ Self.isWord($0) || ".-:[]".utf8.contains($0) })
-        else { throw ReferenceError(text, "the registry must be a host name or an address, with an optional port") }
+        guard host.utf8.count <= Self.hostBytesMax, host.isAlphanumeric(or: "_.-:[]") else {
+            throw ReferenceError(text, "the registry must be a host name or an address, with an optional port")
+        }
         if host == "index.docker.io" { host = "docker.io" }
         // Docker Hub serves official images only under `library/`.
         if host == "docker.io" || host == "registry-1.docker.io", !repository.contains("/") {
@@ -69,17 +71,7 @@ package struct Reference: Hashable, Sendable {
 
     private static func isTag(_ text: String) -> Bool {
         guard let first = text.utf8.first, text.utf8.count <= 128 else { return false }
-        return isWord(first)
-            && text.utf8.allSatisfy { isWord($0) || $0 == UInt8(ascii: ".") || $0 == UInt8(ascii: "-") }
-    }
-
-    private static func isWord(_ byte: UInt8) -> Bool {
-        switch byte {
-        case UInt8(ascii: "a")...UInt8(ascii: "z"), UInt8(ascii: "A")...UInt8(ascii: "Z"),
-            UInt8(ascii: "0")...UInt8(ascii: "9"), UInt8(ascii: "_"):
-            true
-        default: false
-        }
+        return (first.isASCIIAlphanumeric || first == UInt8(ascii: "_")) && text.isAlphanumeric(or: "_.-")
     }
 
     package static func isRepository(_ text: String) -> Bool {

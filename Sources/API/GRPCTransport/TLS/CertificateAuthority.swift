@@ -2,6 +2,7 @@ package import Authorization
 internal import COpenSSL
 package import ClusterModel
 internal import Glibc
+internal import GoFormats
 internal import IPAddresses
 
 /// The CA of `peerbuild cert`, which issues certificates with new P-256 keys.
@@ -126,9 +127,7 @@ package struct CertificateAuthority {
             let isAddress = IPAddress(host) != nil
             let labels = host.dropFirst(host.hasPrefix("*.") ? 2 : 0)
                 .split(separator: ".", omittingEmptySubsequences: false)
-            let isName = labels.allSatisfy { label in
-                !label.isEmpty && label.allSatisfy { $0.isASCII && ($0.isLetter || $0.isNumber || "-_".contains($0)) }
-            }
+            let isName = labels.allSatisfy { !$0.isEmpty && $0.isAlphanumeric(or: "-_") }
             guard isAddress || isName else {
                 throw TLSError(reason: "\"\(host)\" is not a DNS name or an IP address; omit any scheme and port")
             }

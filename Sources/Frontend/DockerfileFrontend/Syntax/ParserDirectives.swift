@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// The `# name=value` lines that may precede everything else in a Dockerfile.
 struct ParserDirectives: Hashable, Sendable {
     /// The character that continues lines and escapes characters: `\` or `` ` ``.
@@ -36,7 +38,7 @@ struct ParserDirectives: Hashable, Sendable {
         guard line.hasPrefix(comment), let equals = line.firstIndex(of: "=") else { return nil }
         let name = line[..<equals].dropFirst(comment.count).trimmed
         let isName = name.first.map { $0.isASCII && $0.isLetter } ?? false
-        guard isName, name.allSatisfy({ $0.isASCII && ($0.isLetter || $0.isNumber) }) else { return nil }
+        guard isName, name.isAlphanumeric() else { return nil }
         let value = line[line.index(after: equals)...].trimmed
         guard !value.isEmpty else { return nil }
         return (name.lowercased(), String(value))
