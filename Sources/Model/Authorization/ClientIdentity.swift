@@ -1,4 +1,5 @@
 package import ClusterModel
+internal import GoFormats
 
 /// The name, role and scope of a client.
 package struct ClientIdentity: Sendable, Hashable {
@@ -82,9 +83,8 @@ package struct ClientIdentity: Sendable, Hashable {
 
     /// Truncates and percent-encodes a client's text, so that it cannot forge a line or a field of the log.
     package static func escaped(_ text: String) -> String {
-        text.utf8.prefix(256).map { byte in
+        PercentEncoding.encode(bytes: Array(text.utf8.prefix(256))) { (byte: UInt8) in
             (0x21..<0x7F).contains(byte) && !#""%,=[\]"#.utf8.contains(byte)
-                ? String(UnicodeScalar(byte)) : (byte < 16 ? "%0" : "%") + String(byte, radix: 16, uppercase: true)
-        }.joined()
+        }
     }
 }

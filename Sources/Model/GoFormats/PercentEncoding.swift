@@ -1,13 +1,24 @@
 /// Percent-encoding of URL components (RFC 3986 §2.1).
 package enum PercentEncoding {
-    /// Escapes every byte except unreserved characters and those in `kept`.
+    private static let digits: [UInt8] = Array("0123456789ABCDEF".utf8)
+
+    /// Escapes every byte except unreserved characters and the ASCII characters in `kept`.
     package static func encode(_ text: some StringProtocol, keeping kept: String = "") -> String {
-        text.utf8.map { byte in
-            let character = Character(Unicode.Scalar(byte))
-            let isKept =
-                byte < 0x80 && (character.isLetter || character.isNumber || ("-_.~" + kept).contains(character))
-            return isKept ? String(character) : "%" + String(byte, width: 2, radix: 16).uppercased()
-        }.joined()
+        let others: String = "-_.~" + kept
+        return encode(bytes: Array(text.utf8)) { $0.isASCIIAlphanumeric || others.utf8.contains($0) }
+    }
+
+    /// Escapes every byte except those that satisfy `isKept`, which must be ASCII.
+    package static func encode(bytes: [UInt8], isKept: (UInt8) -> Bool) -> String {
+        var text: [UInt8] = []
+        for byte in bytes {
+            if isKept(byte) {
+                text.append(byte)
+            } else {
+                text.append(contentsOf: [UInt8(ascii: "%"), digits[Int(byte >> 4)], digits[Int(byte & 15)]])
+            }
+        }
+        return String(decoding: text, as: UTF8.self)
     }
 
     /// Replaces all escapes.

@@ -1,4 +1,5 @@
 internal import GRPCCore
+internal import GoFormats
 
 /// One field of a header list; names are lower case.
 struct HeaderField: Hashable, Sendable {
@@ -206,17 +207,7 @@ enum ResponseHead {
 
 /// The percent-encoding of `grpc-message`, which escapes all UTF-8 bytes except printable ASCII.
 enum GRPCMessageEncoding {
-    static func encoded(_ text: String) -> String {
-        var bytes: [UInt8] = []
-        for byte in text.utf8 {
-            if isPlain(byte) {
-                bytes.append(byte)
-            } else {
-                bytes.append(contentsOf: [UInt8(ascii: "%"), digit(byte >> 4), digit(byte & 15)])
-            }
-        }
-        return String(decoding: bytes, as: UTF8.self)
-    }
+    static func encoded(_ text: String) -> String { PercentEncoding.encode(bytes: Array(text.utf8), isKept: isPlain) }
 
     /// Decodes the text, leaving invalid escapes unchanged.
     static func decoded(_ text: String) -> String {
@@ -236,8 +227,4 @@ enum GRPCMessageEncoding {
     }
 
     private static func isPlain(_ byte: UInt8) -> Bool { (0x20...0x7E).contains(byte) && byte != UInt8(ascii: "%") }
-
-    private static func digit(_ value: UInt8) -> UInt8 {
-        value < 10 ? UInt8(ascii: "0") + value : UInt8(ascii: "A") + value - 10
-    }
 }
