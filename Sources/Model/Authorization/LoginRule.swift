@@ -304,7 +304,7 @@ package struct LoginRule: Sendable, Hashable {
         value.utf8.map { isPlainInName($0) ? String(Unicode.Scalar($0)) : "~" + hex($0) }.joined()
     }
 
-    private static func hex(_ byte: UInt8) -> String { (byte < 16 ? "0" : "") + String(byte, radix: 16) }
+    private static func hex(_ byte: UInt8) -> String { String(byte, width: 2, radix: 16) }
 
     /// Encodes a claim's value as one name of a scope, with `_XX` for each byte that is not allowed.
     ///

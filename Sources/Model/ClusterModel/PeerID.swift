@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// The stable identity of a node: the first 8 bytes of a hash of its public key, which prevents impersonation.
 package struct PeerID: Hashable, Sendable, Comparable, Codable {
     package let rawValue: UInt64
@@ -9,8 +11,5 @@ package struct PeerID: Hashable, Sendable, Comparable, Codable {
 
 extension PeerID: CustomStringConvertible {
     /// 16 lower-case hex digits.
-    package var description: String {
-        let digits = String(rawValue, radix: 16)
-        return String(repeating: "0", count: 16 - digits.count) + digits
-    }
+    package var description: String { String(rawValue, width: 16, radix: 16) }
 }

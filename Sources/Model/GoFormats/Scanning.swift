@@ -43,7 +43,7 @@ extension Character {
 
 extension String {
     /// Formats a non-negative number with leading zeros.
-    init(_ value: some BinaryInteger, width: Int, radix: Int = 10) {
+    @inlinable package init(_ value: some BinaryInteger, width: Int, radix: Int = 10) {
         let digits = String(value, radix: radix)
         self = String(repeating: "0", count: Swift.max(0, width - digits.utf8.count)) + digits
     }

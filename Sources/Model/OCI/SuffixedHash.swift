@@ -1,4 +1,5 @@
 internal import COpenSSL
+internal import GoFormats
 
 /// A hash of content followed by a suffix, which is what an OpenPGP signature covers.
 ///
@@ -66,7 +67,7 @@ package struct SuffixedHasher: Sendable {
             SHA512_Final(buffer.baseAddress, &long)
             filled = count
         }
-        let digits = bytes.map { byte in (byte < 16 ? "0" : "") + String(byte, radix: 16) }.joined()
+        let digits = bytes.map { String($0, width: 2, radix: 16) }.joined()
         return SuffixedHash(text: "\(request.algorithm.rawValue):\(digits)", suffix: suffix)
     }
 }

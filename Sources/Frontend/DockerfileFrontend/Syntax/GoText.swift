@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// Go's string formatting and BuildKit's suggestions, for messages and image history that must match BuildKit's.
 enum GoText {
     /// Go's `%q` of a string.
@@ -16,8 +18,7 @@ enum GoText {
             case "\u{b}": result += "\\v"
             default:
                 if scalar.value < 0x20 || scalar.value == 0x7F {
-                    let digits = String(scalar.value, radix: 16)
-                    result += "\\x" + (digits.count == 1 ? "0" + digits : digits)
+                    result += "\\x" + String(scalar.value, width: 2, radix: 16)
                 } else {
                     result.unicodeScalars.append(scalar)
                 }
