@@ -46,7 +46,7 @@ enum GoText {
         for candidate in candidates {
             let name = ignoresCase ? candidate.lowercased() : candidate
             guard name != wanted else { return nil }
-            let distance = editDistance(wanted, name)
+            let distance = EditDistance.between(Array(wanted.utf8.prefix(128)), Array(name.utf8.prefix(128)))
             if distance < distanceMin {
                 best = name
                 distanceMin = distance
@@ -58,18 +58,5 @@ enum GoText {
     /// Returns ` (did you mean X?)`, or the empty string.
     static func hint(for word: String, among candidates: [String], ignoresCase: Bool = false) -> String {
         suggestion(for: word, among: candidates, ignoresCase: ignoresCase).map { " (did you mean \($0)?)" } ?? ""
-    }
-
-    private static func editDistance(_ left: String, _ right: String) -> Int {
-        let a = Array(left.utf8.prefix(128)), b = Array(right.utf8.prefix(128))
-        var previous = Array(0...b.count)
-        for (i, x) in a.enumerated() {
-            var row = [i + 1]
-            for (j, y) in b.enumerated() {
-                row.append(min(previous[j] + (x == y ? 0 : 1), previous[j + 1] + 1, row[j] + 1))
-            }
-            previous = row
-        }
-        return previous[b.count]
     }
 }
