@@ -25,9 +25,12 @@ final class Certificate {
     }
 
     /// The Unix time at which it expires.
-    var expiry: Int {
+    var expiry: Int { Self.expiry(of: pointer) ?? 0 }
+
+    /// Returns the Unix time at which an `X509` expires; nil if that time is invalid.
+    static func expiry(of certificate: OpaquePointer) -> Int? {
         var time = tm()
-        return ASN1_TIME_to_tm(X509_get0_notAfter(pointer), &time) == 1 ? timegm(&time) : 0
+        return ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &time) == 1 ? timegm(&time) : nil
     }
 
     /// Whether it has the mark of a CA that `peerbuild cert init` made.
@@ -46,32 +49,36 @@ final class Certificate {
             guard let field = attributes[OBJ_obj2nid(X509_NAME_ENTRY_get_object(entry))] else { continue }
             fields[field, default: []].append(Self.text(X509_NAME_ENTRY_get_data(entry)))
         }
-        guard let names = OpaquePointer(X509_get_ext_d2i(pointer, NID_subject_alt_name, nil, nil)) else {
-            return fields
-        }
-        defer { GENERAL_NAMES_free(names) }
         let types: [Int32: ClientCertificate.Field] = [GEN_DNS: .dns, GEN_URI: .uri, GEN_EMAIL: .email]
-        for index in 0..<max(0, OPENSSL_sk_num(names)) {
-            var type: Int32 = -1
-            let name = OPENSSL_sk_value(names, index)?.assumingMemoryBound(to: GENERAL_NAME.self)
-            guard let value = GENERAL_NAME_get0_value(name, &type), let field = types[type] else { continue }
-            fields[field, default: []].append(Self.text(value.assumingMemoryBound(to: ASN1_STRING.self)))
+        forEachAlternativeName { type, value in
+            guard let field = types[type] else { return }
+            fields[field, default: []].append(Self.text(value))
         }
         return fields
     }
 
     /// The IP addresses among the subject alternative names.
     var addresses: [String] {
-        guard let names = OpaquePointer(X509_get_ext_d2i(pointer, NID_subject_alt_name, nil, nil)) else { return [] }
+        var found: [String] = []
+        forEachAlternativeName { type, value in
+            guard type == GEN_IPADD else { return }
+            let count = Int(ASN1_STRING_length(value))
+            guard count == 4 || count == 16 else { return }
+            let bytes: [UInt8] = Array(UnsafeBufferPointer(start: ASN1_STRING_get0_data(value), count: count))
+            found.append(IPAddress(bytes: bytes).text)
+        }
+        return found
+    }
+
+    /// Visits the subject alternative names; `body` must check that the type is one whose value is a string.
+    private func forEachAlternativeName(_ body: (_ type: Int32, _ value: UnsafeMutablePointer<ASN1_STRING>) -> Void) {
+        guard let names = OpaquePointer(X509_get_ext_d2i(pointer, NID_subject_alt_name, nil, nil)) else { return }
         defer { GENERAL_NAMES_free(names) }
-        return (0..<max(0, OPENSSL_sk_num(names))).compactMap { index in
+        for index in 0..<max(0, OPENSSL_sk_num(names)) {
             var type: Int32 = -1
             let name = OPENSSL_sk_value(names, index)?.assumingMemoryBound(to: GENERAL_NAME.self)
-            guard let value = GENERAL_NAME_get0_value(name, &type), type == GEN_IPADD else { return nil }
-            let bytes = value.assumingMemoryBound(to: ASN1_STRING.self)
-            let count = Int(ASN1_STRING_length(bytes))
-            guard count == 4 || count == 16 else { return nil }
-            return IPAddress(bytes: Array(UnsafeBufferPointer(start: ASN1_STRING_get0_data(bytes), count: count))).text
+            guard let value = GENERAL_NAME_get0_value(name, &type) else { continue }
+            body(type, value.assumingMemoryBound(to: ASN1_STRING.self))
         }
     }
 

@@ -76,11 +76,8 @@ package final class TLSContext: @unchecked Sendable {
 
     /// The Unix time at which this side's certificate expires; nil without one.
     package var expiry: Int? {
-        var time = tm()
-        guard let certificate = SSL_CTX_get0_certificate(pointer),
-            ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &time) == 1
-        else { return nil }
-        return timegm(&time)
+        guard let certificate = SSL_CTX_get0_certificate(pointer) else { return nil }
+        return Certificate.expiry(of: certificate)
     }
 
     /// `h2` in ALPN's wire format.
