@@ -120,13 +120,6 @@ final class HistoryServer: Sendable {
         await stream.finish()
     }
 
-    private func next(on stream: any PeerStream) async throws -> [UInt8] {
-        let silent = PeerCallError.idle(Self.idleTimeout)
-        let message = try await withTimeout(Self.idleTimeout, orThrow: silent) { try await stream.receive() }
-        guard let message else { throw PeerCallError.ended }
-        return message
-    }
-
     private func storeReplica(_ entry: HistoryEntry, from stream: any PeerStream) async throws {
         let bytes = entry.blobs.reduce(Int64(0)) { $0.addingReportingOverflow($1.size).partialValue }
         guard entry.completed != nil, !entry.isDeleted,
@@ -149,7 +142,7 @@ final class HistoryServer: Sendable {
         for blob in entry.blobs {
             let writer = try store.blobs.ingest()
             while writer.written < blob.size {
-                let piece = try await next(on: stream)
+                let piece = try await stream.receiveBytes(timeout: Self.idleTimeout)
                 guard !piece.isEmpty, writer.written + Int64(piece.count) <= blob.size else {
                     throw PeerCallError.malformed("a blob with a wrong length")
                 }

@@ -324,8 +324,7 @@ package final class ReplicatedMaps: NodeComponent {
                     // A reset is what ends a wait for the stream.
                     try await withTaskCancellationHandler {
                         try await stream.send(request.encoded)
-                        guard let bytes = try await stream.receive() else { throw PeerCallError.ended }
-                        return try MapMessage(decoding: bytes)
+                        return try MapMessage(decoding: await stream.receiveBytes())
                     } onCancel: {
                         stream.reset()
                     }

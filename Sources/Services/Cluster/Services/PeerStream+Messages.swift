@@ -10,14 +10,22 @@ extension PeerStream {
     }
 
     /// Receives the next message; throws `PeerCallError.ended` if the peer finished the stream instead.
-    package func receive<M: Message>(_ type: M.Type) async throws -> M {
+    package func receiveBytes() async throws -> [UInt8] {
         guard let bytes = try await receive() else { throw PeerCallError.ended }
-        return try M(serializedBytes: bytes)
+        return bytes
     }
 
     /// Receives the next message, or throws `PeerCallError.idle` after `timeout`.
+    package func receiveBytes(timeout: Duration) async throws -> [UInt8] {
+        try await withTimeout(timeout, orThrow: PeerCallError.idle(timeout)) { try await self.receiveBytes() }
+    }
+
+    /// Like `receiveBytes()`, for a protobuf message.
+    package func receive<M: Message>(_ type: M.Type) async throws -> M { try M(serializedBytes: await receiveBytes()) }
+
+    /// Like `receiveBytes(timeout:)`, for a protobuf message.
     package func receive<M: Message>(_ type: M.Type, timeout: Duration) async throws -> M {
-        try await withTimeout(timeout, orThrow: PeerCallError.idle(timeout)) { try await self.receive(type) }
+        try M(serializedBytes: await receiveBytes(timeout: timeout))
     }
 
     /// Runs `body`, and resets the stream when it ends or the task is cancelled.
@@ -35,8 +43,7 @@ extension PeerStream {
         try await use { stream in
             try await stream.send(message)
             await stream.finish()
-            guard let reply = try await stream.receive() else { throw PeerCallError.ended }
-            return reply
+            return try await stream.receiveBytes()
         }
     }
 }
