@@ -1,5 +1,6 @@
 internal import ClusterModel
 internal import Synchronization
+internal import Tasks
 internal import Transfer
 
 /// A callback for each sign of progress from a peer.
@@ -13,23 +14,17 @@ func withStallGuard<Value: Sendable>(
     let start = ContinuousClock.now
     let detector = Mutex(StallDetector(limits, at: .zero))
     @Sendable func now() -> MonotonicInstant { .zero + start.duration(to: .now) }
-    return try await withThrowingTaskGroup(of: Value?.self) { group in
-        group.addTask { @Sendable in
-            try await withTaskCancellationHandler {
-                try await body { progress in detector.withLock { $0.record(progress, at: now()) } }
-            } onCancel: {
-                stream.reset()
-            }
+    return try await firstToEnd { () async throws -> Value in
+        try await withTaskCancellationHandler {
+            try await body { progress in detector.withLock { $0.record(progress, at: now()) } }
+        } onCancel: {
+            stream.reset()
         }
-        group.addTask { @Sendable in
-            while let pause = detector.withLock({ $0.isStalled(at: now()) ? nil : $0.nextCheck - now() }) {
-                // More frequent checks would only cost CPU time.
-                try await Task.sleep(for: max(pause, .milliseconds(1)))
-            }
-            return nil
+    } or: {
+        while let pause = detector.withLock({ $0.isStalled(at: now()) ? nil : $0.nextCheck - now() }) {
+            // More frequent checks would only cost CPU time.
+            try await Task.sleep(for: max(pause, .milliseconds(1)))
         }
-        defer { group.cancelAll() }
-        guard let value = try await group.next() ?? nil else { throw failure }
-        return value
+        throw failure
     }
 }
