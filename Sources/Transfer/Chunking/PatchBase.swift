@@ -30,13 +30,7 @@ package struct PatchBase: Sendable, Hashable {
     /// Appends an extent, merging it with the last one if they are adjacent in the same file.
     package mutating func append(_ extent: Extent) {
         bytes += extent.length
-        if let last = extents.last, last.location.entry == extent.location.entry,
-            last.location.offset + Int64(last.length) == extent.location.offset
-        {
-            extents[extents.count - 1].length += extent.length
-        } else {
-            extents.append(extent)
-        }
+        extents.append(merging: extent)
     }
 
     /// Returns whether every extent lies within a file of `manifest`, which must be the manifest of `layer`.
@@ -67,6 +61,19 @@ package struct PatchBase: Sendable, Hashable {
             let length = Int(try reader.number(atMost: UInt64(Self.bytesMax - bytes)))
             extents.append(Extent(location: ChunkTable.Location(entry: entry, offset: offset), length: length))
             bytes += length
+        }
+    }
+}
+
+extension [PatchBase.Extent] {
+    /// Extends the last extent if the new one directly follows it in the same file, and otherwise appends that.
+    package mutating func append(merging extent: PatchBase.Extent) {
+        if let last, last.location.entry == extent.location.entry,
+            last.location.offset + Int64(last.length) == extent.location.offset
+        {
+            self[count - 1].length += extent.length
+        } else {
+            append(extent)
         }
     }
 }

@@ -69,7 +69,7 @@ package struct ChunkReader: ~Copyable {
 
     /// The file ranges of a list of chunks, with adjacent ranges merged.
     private struct Runs {
-        private var runs: [(location: ChunkTable.Location, length: Int)] = []
+        private var runs: [PatchBase.Extent] = []
         private var index = 0
         private var done = 0
         /// The number of remaining bytes.
@@ -78,19 +78,13 @@ package struct ChunkReader: ~Copyable {
         init(_ chunks: [ChunkTable.Chunk]) {
             for chunk in chunks {
                 rest += chunk.length
-                if let last = runs.last, last.location.entry == chunk.location.entry,
-                    last.location.offset + Int64(last.length) == chunk.location.offset
-                {
-                    runs[runs.count - 1].length += chunk.length
-                } else {
-                    runs.append((chunk.location, chunk.length))
-                }
+                runs.append(merging: PatchBase.Extent(location: chunk.location, length: chunk.length))
             }
         }
 
         /// Returns the next range; `rest` must be positive.
         mutating func next(atMost maximum: Int) -> (location: ChunkTable.Location, length: Int) {
-            let (location, whole) = runs[index]
+            let (location, whole) = (runs[index].location, runs[index].length)
             let length = min(maximum, whole - done)
             let start = ChunkTable.Location(entry: location.entry, offset: location.offset + Int64(done))
             done += length
