@@ -54,10 +54,7 @@ extension HistoryEntry {
         }
         self.generation = generation
         for _ in 0..<(try reader.readVarint("blobs", limit: Self.blobsMax)) {
-            guard let digest = Digest(bytes: try reader.read(count: Digest.byteCount)) else {
-                throw .invalid(field: "digest")
-            }
-            blobs.append(HistoryBlob(digest: digest, size: try Self.number(&reader, "size")))
+            blobs.append(HistoryBlob(digest: try reader.readDigest(), size: try Self.number(&reader, "size")))
         }
         document = try reader.readBlock("document", limit: Self.documentBytesMax)
         if version == Self.scopedVersion {

@@ -114,8 +114,7 @@ package final class ContentStore: Sendable {
     ///
     /// File systems update the read time once a day or never, so it is at least the write time.
     package func facts(of digest: Digest) -> (bytes: Int64, written: Int64, read: Int64)? {
-        var status = stat()
-        guard stat(path(of: digest), &status) == 0 else { return nil }
+        guard let status = stat.of(path(of: digest), followingLinks: true) else { return nil }
         func nanoseconds(_ time: timespec) -> Int64 { Int64(time.tv_sec) * 1_000_000_000 + Int64(time.tv_nsec) }
         let written = nanoseconds(status.st_mtim)
         // st_blocks counts 512-byte units (stat(3type)).

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Files
 internal import Glibc
 internal import OCI
@@ -82,11 +83,6 @@ enum ChunkIndexFile {
             low += step
             step *= 2
         }
-        var high = min(count, low + step)
-        while low < high {
-            let middle = (low + high) / 2
-            if isBelow(middle) { low = middle + 1 } else { high = middle }
-        }
-        return low
+        return (low..<min(count, low + step)).partitioningIndex { !isBelow($0) }
     }
 }

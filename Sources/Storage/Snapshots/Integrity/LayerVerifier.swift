@@ -201,7 +201,7 @@ package struct LayerVerifier: Sendable {
     ) throws(SnapshotError) -> LayerDamage.Kind? {
         let status = try DirectoryEntry(directory: root, name: entry.path[...], path: entry.path).status()
         if let target = entry.linkTarget, root.status(of: target.cString)?.st_ino != status.st_ino { return .type }
-        let isSocket = status.st_mode & S_IFMT == S_IFSOCK && entry.isUnpackedAsSocket
+        let isSocket = status.fileType == S_IFSOCK && entry.isUnpackedAsSocket
         guard isSocket || hasKind(of: entry, status, root: root) else { return .type }
         if case .file(0, _) = entry.kind, status.st_size > 0 { return .content }
         if case .whiteout = entry.kind { return nil }
@@ -210,7 +210,7 @@ package struct LayerVerifier: Sendable {
     }
 
     private static func hasKind(of entry: LayerEntry, _ status: stat, root: FileDescriptor) -> Bool {
-        let type = status.st_mode & S_IFMT
+        let type = status.fileType
         switch entry.kind {
         case .file: return type == S_IFREG
         // It has been compared with the inode of its target, whose own entry has the type.
