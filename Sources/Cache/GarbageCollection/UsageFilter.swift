@@ -31,7 +31,7 @@ package struct UsageFilter: Sendable {
             switch field {
             case "id": usage.id
             case "parents": usage.parents.isEmpty ? nil : usage.parents.joined(separator: ";")
-            case "description": usage.text.isEmpty ? nil : usage.text
+            case "description": usage.text.nonEmpty
             case "type": usage.kind
             case "inuse": usage.isInUse ? "" : nil
             case "mutable": usage.isMutable ? "" : nil

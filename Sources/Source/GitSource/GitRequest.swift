@@ -39,12 +39,11 @@ package struct GitRequest: Sendable, Hashable {
     /// - Throws: `GitError` for invalid, conflicting or unsupported values.
     package init(identifier: String, attributes: [String: String]) throws(GitError) {
         let place = identifier.hasPrefix("git://") ? identifier.dropFirst("git://".count) : identifier[...]
-        let parts = place.split(separator: "#", maxSplits: 1, omittingEmptySubsequences: false)
-        let fragment = parts.count == 2 ? parts[1] : ""
-        let names = fragment.split(separator: ":", maxSplits: 1, omittingEmptySubsequences: false)
-        remote = try GitRemote(attributes["git.fullurl"] ?? String(parts.first ?? ""))
-        ref = names.first.map(String.init) ?? ""
-        directory = names.count == 2 ? try Self.path(String(names[1])) : ""
+        let (url, fragment): (String, String?) = place.cut(at: "#")
+        let (name, subdirectory): (String, String?) = (fragment ?? "").cut(at: ":")
+        remote = try GitRemote(attributes["git.fullurl"] ?? url)
+        ref = name
+        if let subdirectory { directory = try Self.path(subdirectory) } else { directory = "" }
         guard Self.isRef(ref) else { throw .ref(ref) }
         checksum = attributes["git.checksum"] ?? ""
         guard checksum.allSatisfy({ $0.isASCII && $0.isHexDigit }) else { throw .checksumForm(checksum) }
@@ -57,10 +56,10 @@ package struct GitRequest: Sendable, Hashable {
             throw .attribute("git.mtime", times, "use checkout or commit")
         }
         self.fileTimes = fileTimes
-        tokenSecret = attributes["git.authtokensecret"].flatMap { $0.isEmpty ? nil : $0 }
-        headerSecret = attributes["git.authheadersecret"].flatMap { $0.isEmpty ? nil : $0 }
-        sshAgent = attributes["git.mountsshsock"].flatMap { $0.isEmpty ? nil : $0 }
-        knownHosts = attributes["git.knownsshhosts"].flatMap { $0.isEmpty ? nil : $0 }
+        tokenSecret = attributes["git.authtokensecret"]?.nonEmpty
+        headerSecret = attributes["git.authheadersecret"]?.nonEmpty
+        sshAgent = attributes["git.mountsshsock"]?.nonEmpty
+        knownHosts = attributes["git.knownsshhosts"]?.nonEmpty
         signature = try GitSignature(attributes: attributes)
         bundle = try GitBundle(attributes: attributes)
         makesBundle = attributes["git.checkoutbundle"] == "true"

@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import HTTP
 
 /// The options of the cache type `s3`, for Amazon S3 and compatible services.
@@ -78,7 +79,7 @@ package struct S3Options: Sendable, Hashable {
             .map(String.init)
         refresh = (try? attributes.duration("touch_refresh")) ?? .seconds(24 * 3600)
         usesPathStyle = (try? attributes.flag("use_path_style")) ?? false
-        let token = attributes["session_token"].flatMap { $0.isEmpty ? nil : $0 }
+        let token = attributes["session_token"]?.nonEmpty
         if let id = attributes["access_key_id"], let secret = attributes["secret_access_key"], id != "", secret != "" {
             keys = Keys(id: id, secret: secret, sessionToken: token)
         }
