@@ -70,14 +70,9 @@ struct DirectoryHandle: Sendable {
 extension OpenFile {
     /// Reads up to `count` bytes; the result is empty at end of file.
     func read(upTo count: Int) throws(SystemError) -> [UInt8] {
-        var result = Result<Int, SystemError>.success(0)
-        let bytes = [UInt8](unsafeUninitializedCapacity: count) { buffer, filled in
-            let space = UnsafeMutableRawBufferPointer(start: buffer.baseAddress, count: count)
-            result = Result { () throws(SystemError) in try read(into: space) }
-            filled = (try? result.get()) ?? 0
+        try [UInt8](unsafeUninitializedCapacity: count) { buffer, filled throws(SystemError) in
+            filled = try read(into: UnsafeMutableRawBufferPointer(start: buffer.baseAddress, count: count))
         }
-        if case .failure(let error) = result { throw error }
-        return bytes
     }
 
     func write(_ bytes: UnsafeRawBufferPointer) throws(SystemError) {
@@ -180,7 +175,7 @@ extension DirectoryHandle {
     /// Removes an entry recursively.
     func removeTree(_ name: [UInt8]) throws(SystemError) {
         let shown = SyncPath.join(path, String(decoding: name, as: UTF8.self))
-        try FileTree.remove(name.map { CChar(bitPattern: $0) } + [0], in: directory, shown: shown)
+        try FileTree.remove(name.cString, in: directory, shown: shown)
     }
 }
 

@@ -136,7 +136,7 @@ package struct LoginRule: Sendable, Hashable {
     ) throws(LoginError) -> ClientIdentity? {
         guard problem == nil, let job = provider?.job(token) else { return nil }
         let isMatch = conditions.allSatisfy { meets($0, job, arrays) }
-        func value(_ claim: String) -> String? { job.claims[claim].flatMap { $0.isEmpty ? nil : $0 } }
+        func value(_ claim: String) -> String? { job.claims[claim]?.nonEmpty }
         guard isMatch, var names = scopeNames(substituting: value),
             let rest = provider == .oidc ? identityName(substituting: { value($0).map(Self.namePart) }) : ""
         else { return nil }
@@ -292,7 +292,7 @@ package struct LoginRule: Sendable, Hashable {
             guard let end = part.firstIndex(of: "}"), let claim = value(String(part[..<end])) else { return nil }
             text += claim + part[end...].dropFirst()
         }
-        return text.isEmpty ? nil : text
+        return text.nonEmpty
     }
 
     private static func isPlainInName(_ byte: UInt8) -> Bool {

@@ -44,7 +44,7 @@ package final class RootedTree: Sendable {
             let bytes =
                 components.isEmpty ? [UInt8(ascii: ".")] : Array(components.joined(separator: [UInt8(ascii: "/")]))
             // A system call would end the path at a zero byte; the empty path fails instead.
-            return bytes.contains(0) ? [0] : bytes.map { CChar(bitPattern: $0) } + [0]
+            return bytes.contains(0) ? [0] : bytes.cString
         }
 
         /// The parent directory; the root is its own parent.

@@ -17,15 +17,10 @@ package struct LoopTimer: ~Copyable {
     /// Fires after `delay`, replacing any earlier schedule.
     package func start(after delay: Duration) throws(UVError) {
         guard let timer = box.pointer(as: uv_timer_t.self) else { throw .stopping("uv_timer_start") }
+        let milliseconds: UInt64 = UInt64(clamping: delay.attoseconds / 1_000_000_000_000_000)
         let status = uv_timer_start(
-            timer, { HandleBox.of($0?.pointee.data, as: TimerBox.self)?.fire?() }, Self.milliseconds(delay), 0)
+            timer, { HandleBox.of($0?.pointee.data, as: TimerBox.self)?.fire?() }, milliseconds, 0)
         try UVError.check(status, "uv_timer_start")
-    }
-
-    private static func milliseconds(_ duration: Duration) -> UInt64 {
-        let (seconds, attoseconds) = duration.components
-        guard seconds >= 0 else { return 0 }
-        return UInt64(seconds) * 1000 + UInt64(max(0, attoseconds) / 1_000_000_000_000_000)
     }
 }
 

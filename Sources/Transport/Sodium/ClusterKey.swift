@@ -1,5 +1,6 @@
 internal import CSodium
 package import ClusterKeys
+internal import Files
 
 /// The 32-byte secret that all nodes of a cluster share.
 package struct ClusterKey: Sendable {
@@ -46,7 +47,7 @@ package struct ClusterKey: Sendable {
         secret.withBytes {
             _ = sodium_bin2base64(&text, capacity, $0, Self.byteCount, Int32(sodium_base64_VARIANT_ORIGINAL))
         }
-        return String(decoding: text.prefix { $0 != 0 }.map { UInt8(bitPattern: $0) }, as: UTF8.self)
+        return String(nulTerminated: text)
     }
 
     /// One byte of the key's hash, which selects the key of a packet within a ring and reveals nothing else.

@@ -1,3 +1,4 @@
+internal import Files
 package import Glibc
 
 /// The address of a stream socket in the kernel's format (`sockaddr`).
@@ -52,8 +53,7 @@ package struct StreamAddress: Sendable {
         guard family != AF_UNIX,
             withPointer({ getnameinfo($0, $1, &host, socklen_t(NI_MAXHOST), nil, 0, NI_NUMERICHOST) }) == 0
         else { return nil }
-        let text = String(decoding: host.prefix { $0 != 0 }.map(UInt8.init(bitPattern:)), as: UTF8.self)
-        return (text, UInt16(bytes[2]) << 8 | UInt16(bytes[3]))
+        return (String(nulTerminated: host), UInt16(bytes[2]) << 8 | UInt16(bytes[3]))
     }
 
     /// Passes the address and its length to a system call, and returns its result.
