@@ -3,6 +3,7 @@ internal import Authorization
 internal import ClusterModel
 internal import Foundation
 internal import GRPCTransport
+internal import Sodium
 
 /// `peerbuild init`: what `keygen`, `cert init` and `cert issue` create, and a configuration file that uses it.
 struct InitCommand: AsyncParsableCommand {
@@ -28,6 +29,7 @@ struct InitCommand: AsyncParsableCommand {
         guard access(out, F_OK) != 0 else {
             throw CommandError("\(out) exists, and may have the keys of a cluster; choose a new directory with --out")
         }
+        let key: String = try ClusterKey.generate().base64
         let issuer = try CertificateAuthority()
         let authority = try issuer.export()
         let node = try issuer.issueServer(hosts: hosts, seconds: CertificateFiles.seconds(CertificateFiles.nodeTTL))
@@ -36,8 +38,7 @@ struct InitCommand: AsyncParsableCommand {
 
         try CertificateFiles.write([("ca-key.pem", authority.key), ("ca.pem", authority.certificate)], to: out)
         try CertificateFiles.write(
-            [("key", KeygenCommand.newKey() + "\n"), ("peerbuild.toml", Self.settings(seeds: seeds))], to: out + "/node"
-        )
+            [("key", key + "\n"), ("peerbuild.toml", Self.settings(seeds: seeds))], to: out + "/node")
         try CertificateFiles.write(node, signedBy: authority.certificate, to: out + "/node/tls")
         try CertificateFiles.write(client, signedBy: authority.certificate, to: out + "/client")
         await ContextStore().saveOrWarn(

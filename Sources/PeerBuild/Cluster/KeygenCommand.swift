@@ -1,12 +1,10 @@
 internal import ArgumentParser
 internal import Bucket
 internal import ClusterModel
-internal import Foundation
+internal import Sodium
 
 /// `peerbuild keygen`.
 struct KeygenCommand: ParsableCommand {
-    static let keyBytes = 32
-
     static let configuration = CommandConfiguration(
         commandName: "keygen",
         abstract: "Generate a key for a cluster or a cache bucket",
@@ -37,11 +35,6 @@ struct KeygenCommand: ParsableCommand {
                         for: scope.flatMap { CacheScope($0) } ?? .root, includesPrivateSources: privateSources))
             } catch { throw CommandError("\(error)") }
         }
-        Terminal.printResult(Self.newKey())
-    }
-
-    static func newKey() -> String {
-        var random = SystemRandomNumberGenerator()
-        return Data((0..<keyBytes).map { _ in UInt8.random(in: .min ... .max, using: &random) }).base64EncodedString()
+        Terminal.printResult(try ClusterKey.generate().base64)
     }
 }
