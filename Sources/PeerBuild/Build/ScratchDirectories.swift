@@ -1,3 +1,4 @@
+internal import Files
 internal import Foundation
 internal import Glibc
 internal import Synchronization
@@ -12,7 +13,7 @@ final class ScratchDirectories: Sendable {
         guard mkdtemp(&template) != nil else {
             throw CommandError("cannot create a temporary directory in \(base): \(String(cString: strerror(errno)))")
         }
-        let path = String(decoding: template.dropLast().map(UInt8.init(bitPattern:)), as: UTF8.self)
+        let path = String(nulTerminated: template)
         paths.withLock { $0.append(path) }
         return path
     }

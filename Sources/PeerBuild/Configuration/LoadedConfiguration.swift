@@ -3,6 +3,7 @@ internal import ClusterModel
 internal import ControlAPI
 internal import Daemon
 internal import Execution
+internal import Files
 internal import Foundation
 internal import GRPCTransport
 internal import GarbageCollection
@@ -67,7 +68,7 @@ struct LoadedConfiguration {
     private static var hostName: String {
         var buffer = [CChar](repeating: 0, count: 256)
         guard gethostname(&buffer, buffer.count - 1) == 0 else { return "node" }
-        return String(decoding: buffer.prefix { $0 != 0 }.map(UInt8.init(bitPattern:)), as: UTF8.self)
+        return String(nulTerminated: buffer)
     }
 
     // MARK: Rules that involve several settings

@@ -1,3 +1,4 @@
+internal import Files
 internal import Foundation
 
 /// The process that runs a CI job: the nearest ancestor that was not started with `$CI`, and so has set it.
@@ -38,9 +39,7 @@ struct CIJob: Sendable {
     var hasEnded: Bool { Self.status(of: process)?.startTime != startTime }
 
     private static func read(_ name: String, of process: pid_t) -> String {
-        String(
-            decoding: (try? FileHandle(forReadingAtPath: "/proc/\(process)/\(name)")?.readToEnd()) ?? Data(),
-            as: UTF8.self)
+        FileDescriptor.text(at: "/proc/\(process)/\(name)") ?? ""
     }
 
     /// Reads proc_pid_stat(5); nil if the process has exited.

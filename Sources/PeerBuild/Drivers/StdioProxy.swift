@@ -1,5 +1,6 @@
 internal import Client
 internal import Foundation
+internal import GRPCTransport
 internal import Glibc
 
 /// Proxies standard input and output to a Unix socket.
@@ -14,15 +15,9 @@ enum StdioProxy {
     /// The process must exit afterwards, because a thread may still be blocked on input. Throws `CallError` if it
     /// cannot connect.
     static func run(to path: String) async throws {
+        let address: StreamAddress? = StreamAddress(path: path)
         let node = socket(AF_UNIX, CInt(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
-        var address = sockaddr_un()
-        address.sun_family = sa_family_t(AF_UNIX)
-        withUnsafeMutableBytes(of: &address.sun_path) { $0.copyBytes(from: path.utf8.prefix($0.count - 1)) }
-        let failure = withUnsafePointer(to: &address) { pointer in
-            pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
-                node >= 0 && connect(node, $0, socklen_t(MemoryLayout<sockaddr_un>.size)) == 0 ? 0 : errno
-            }
-        }
+        let failure: CInt = address?.withPointer { node >= 0 && connect(node, $0, $1) == 0 ? 0 : errno } ?? ENAMETOOLONG
         guard failure == 0 else {
             throw CallError("cannot connect to \(path): \(String(cString: strerror(failure)))")
         }

@@ -71,7 +71,7 @@ final class StatementFiles: Sendable {
             guard case .file = node.kind else { continue }
             let shown = String(decoding: path, as: UTF8.self)
             let file = try directory.open(
-                beneath: (path + [0]).map { CChar(bitPattern: $0) }, O_RDONLY | O_NOFOLLOW, shown: shown)
+                beneath: path.cString, O_RDONLY | O_NOFOLLOW, shown: shown)
             files.append(StatementDraft.Named(shown, try digest(file, shown, isStopped)))
         }
         return files

@@ -153,7 +153,7 @@ struct DirectoryArchiver: Sendable {
     }
 
     private static func cPath(_ root: String, _ path: [UInt8]) -> [CChar] {
-        (Array(root.utf8) + [UInt8(ascii: "/")] + path + [0]).map { CChar(bitPattern: $0) }
+        (Array(root.utf8) + [UInt8(ascii: "/")] + path).cString
     }
 
     private static func text(_ path: [UInt8]) -> String { "/" + String(decoding: path, as: UTF8.self) }

@@ -15,8 +15,8 @@ final class RootLock: Sendable {
             throw NodeError.root(root, "it cannot be created: \(error.localizedDescription)")
         }
         // New directories, also in layers, would inherit a set-group-ID bit, which Kubernetes' fsGroup sets.
-        var status = stat()
-        if stat(root, &status) == 0, status.st_mode & S_ISGID != 0, chmod(root, status.st_mode & 0o1777) != 0 {
+        let mode: mode_t = stat.of(root, followingLinks: true)?.st_mode ?? 0
+        if mode & S_ISGID != 0, chmod(root, mode & 0o1777) != 0 {
             throw NodeError.root(root, "its set-group-ID bit cannot be removed; use a subdirectory of it")
         }
         // A default ACL would replace the umask of steps, and become part of their layers. The directories of an earlier

@@ -24,8 +24,7 @@ struct RootOwnership {
             throw .root(root, "it belongs to a rootless node; run the command as that user, or use another --root")
         }
         for name in names.sorted() {
-            var status = stat()
-            guard let id = UInt32(name.dropFirst()), lstat("\(path)/\(name)", &status) == 0,
+            guard let id = UInt32(name.dropFirst()), let status = stat.of("\(path)/\(name)"),
                 id != (name.hasPrefix("u") ? status.st_uid : status.st_gid)
             else { continue }
             throw .root(
