@@ -1,3 +1,4 @@
+internal import Client
 internal import Foundation
 internal import Glibc
 
@@ -32,9 +33,8 @@ enum Terminal {
 
     /// Escapes the control characters of a user's text, so that it stays on one line and cannot steer a terminal.
     static func escaped(_ text: String) -> String {
-        func isControl(_ scalar: Unicode.Scalar) -> Bool { scalar.value < 0x20 || (0x7F..<0xA0).contains(scalar.value) }
-        guard text.unicodeScalars.contains(where: isControl) else { return text }
-        return text.unicodeScalars.map { isControl($0) ? $0.escaped(asASCII: true) : String($0) }.joined()
+        guard text.unicodeScalars.contains(where: ScreenText.isControl) else { return text }
+        return text.unicodeScalars.map { ScreenText.isControl($0) ? $0.escaped(asASCII: true) : String($0) }.joined()
     }
 
     static func printResult(_ text: String) { write(text + "\n", to: .standardOutput) }

@@ -60,12 +60,11 @@ enum CertificateFiles {
         // The name becomes that of a file.
         let name = "peerbuild-" + String(allowed.suffix(200))
         let options = [("cacert", "ca"), ("cert", "cert"), ("key", "key")].map { option, file in
-            let field = option + "=" + path(of: file, in: directory)
-            // buildx reads the options as a line of CSV.
-            return field.contains(where: ",\"".contains) ? "\"" + field.replacing("\"", with: "\"\"") + "\"" : field
+            "\(option)=\(path(of: file, in: directory))"
         }
+        // buildx reads the options as a line of CSV.
         return "docker buildx create --use --name \(name) --node \(name) --driver remote --driver-opt "
-            + options.joined(separator: ",").shellQuoted + " " + address.shellQuoted
+            + CSVFields.line(options).shellQuoted + " " + address.shellQuoted
     }
 
     /// Returns the hosts that are no wildcards, in the form that can precede a port.

@@ -1,3 +1,4 @@
+internal import Client
 internal import ImageDiff
 internal import Provenance
 
@@ -88,10 +89,7 @@ struct ReplayReport {
     static func line(_ text: String) -> String { shown(text, upTo: lineMax) }
 
     private static func shown(_ text: String, upTo max: Int = textMax) -> String {
-        var safe = String.UnicodeScalarView()
-        for scalar in text.unicodeScalars.prefix(max) {
-            safe.append(scalar.properties.generalCategory == .control ? " " : scalar)
-        }
-        return String(safe) + (text.unicodeScalars.count > max ? "…" : "")
+        let start: String = String(String.UnicodeScalarView(text.unicodeScalars.prefix(max)))
+        return ScreenText.oneLine(start) + (text.unicodeScalars.count > max ? "…" : "")
     }
 }

@@ -34,8 +34,12 @@ struct CSVFields: Hashable {
 
     /// Formats attributes as one line that parses to the same attributes.
     static func text(_ attributes: [String: String]) -> String {
-        attributes.sorted { $0.key < $1.key }.map { name, value in
-            let field = value.isEmpty ? name : "\(name)=\(value)"
+        line(attributes.sorted { $0.key < $1.key }.map { name, value in value.isEmpty ? name : "\(name)=\(value)" })
+    }
+
+    /// Joins fields with commas, and quotes those that need it.
+    static func line(_ fields: [String]) -> String {
+        fields.map { field in
             guard field.contains(where: { ",\"".contains($0) }) else { return field }
             return "\"" + field.replacing("\"", with: "\"\"") + "\""
         }.joined(separator: ",")
