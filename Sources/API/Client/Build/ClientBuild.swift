@@ -5,6 +5,7 @@ internal import LLB
 internal import OCI
 internal import Protos
 internal import SwiftProtobuf
+internal import Tasks
 
 /// Runs one build on a node through BuildKit's gateway API, as `buildctl` and `buildx` do.
 ///
@@ -229,16 +230,11 @@ package struct ClientBuild: Sendable {
     ///
     /// It keeps them until the build ends.
     private func read(_ sources: [Pb_Definition], _ metadata: Metadata) async throws {
-        try await withThrowingTaskGroup(of: Void.self) { group in
-            for source in sources {
-                group.addTask {
-                    var message = Moby_Buildkit_V1_Frontend_SolveRequest()
-                    message.definition = source
-                    message.evaluate = true
-                    _ = try await connection.bridge.solve(message, metadata: metadata, options: NodeConnection.options)
-                }
-            }
-            for try await _ in group {}
+        _ = try await sources.concurrentMap { source in
+            var message = Moby_Buildkit_V1_Frontend_SolveRequest()
+            message.definition = source
+            message.evaluate = true
+            _ = try await connection.bridge.solve(message, metadata: metadata, options: NodeConnection.options)
         }
     }
 

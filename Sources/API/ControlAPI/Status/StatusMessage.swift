@@ -1,4 +1,5 @@
 internal import FoundationEssentials
+internal import GoFormats
 internal import Interfaces
 internal import OCI
 internal import Protos
@@ -56,10 +57,10 @@ enum StatusMessage {
 
     /// A timestamp from nanoseconds since 1970.
     static func timestamp(_ nanoseconds: Int64) -> Google_Protobuf_Timestamp {
-        let (seconds, rest) = nanoseconds.quotientAndRemainder(dividingBy: 1_000_000_000)
+        let time: Timestamp = Timestamp(unixNanoseconds: nanoseconds)
         return .with {
-            $0.seconds = rest < 0 ? seconds - 1 : seconds
-            $0.nanos = Int32(rest < 0 ? rest + 1_000_000_000 : rest)
+            $0.seconds = time.seconds
+            $0.nanos = Int32(time.nanoseconds)
         }
     }
 }

@@ -1,4 +1,5 @@
 internal import Bucket
+internal import ClusterModel
 package import GarbageCollection
 internal import History
 internal import Interfaces
@@ -127,7 +128,7 @@ extension NodeConfiguration {
         Setting(
             \.keepDuration,
             SettingType.duration().map {
-                Int64(clamping: $0.attoseconds / 1_000_000_000)
+                $0.nanoseconds
             } back: {
                 .nanoseconds($0)
             },
