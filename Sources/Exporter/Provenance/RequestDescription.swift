@@ -74,8 +74,8 @@ package struct RequestDescription: Sendable, Hashable, Codable {
         // This source selects the built-in frontend, which the request already names.
         if options["source"] == frontend { options["source"] = nil }
         if let file = options.removeValue(forKey: "filename"), !file.isEmpty { configSource.path = file }
-        request.frontend = frontend.isEmpty ? nil : frontend
-        request.args = options.isEmpty ? nil : options
+        request.frontend = frontend.nonEmpty
+        request.args = options.nonEmpty
     }
 
     private static func source(_ context: String, in sources: ProvenanceSources) -> ConfigSource {
@@ -109,7 +109,7 @@ package struct RequestDescription: Sendable, Hashable, Codable {
     mutating func reduce() -> Bool {
         let all = request.args ?? [:]
         let kept = all.filter { !$0.key.hasPrefix("build-arg:") && !$0.key.hasPrefix("label:") }
-        request.args = kept.isEmpty ? nil : kept
+        request.args = kept.nonEmpty
         request.secrets = nil
         request.ssh = nil
         var isReduced = kept.count < all.count

@@ -102,14 +102,14 @@ struct LoginCommand: AsyncParsableCommand {
 
     /// Returns the HTTP port to log in at, with the CA that is given now or was given before.
     private func target(_ environment: [String: String], _ store: ContextStore) throws -> ClientContext.Login {
-        let name = environment[ConnectionFlags.contextVariable].flatMap { $0.isEmpty ? nil : $0 } ?? store.current
+        let name = environment[ConnectionFlags.contextVariable]?.nonEmpty ?? store.current
         guard let text = url ?? (try? store.read(name))?.login?.url else {
             throw CommandError(usage: "name the cluster, as in `peerbuild login https://builds.example.com`")
         }
         guard let base = Self.baseURL(text) else {
             throw CommandError(usage: "\"\(text)\" must be a URL with https, such as https://builds.example.com:7980")
         }
-        let path = authority ?? environment[TLSFlags.authorityVariable].flatMap { $0.isEmpty ? nil : $0 }
+        let path = authority ?? environment[TLSFlags.authorityVariable]?.nonEmpty
         let earlier = store.names.compactMap { try? store.read($0)?.login }.first { $0.url == base }
         return ClientContext.Login(url: base, authority: try path.map(TokenFlags.read) ?? earlier?.authority)
     }

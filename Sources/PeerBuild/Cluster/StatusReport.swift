@@ -178,8 +178,8 @@ extension JSONValue {
         var members: [String: JSONValue] = [:]
         var levels: [String: [String: UInt64]] = [:]
         for (name, count) in counters {
-            if let dot = name.firstIndex(of: ".") {
-                levels[String(name[..<dot]), default: [:]][String(name[dot...].dropFirst())] = count
+            if case (let level, let rest?) = name.cut(at: ".") {
+                levels[level, default: [:]][rest] = count
             } else {
                 members[name] = count.json
             }

@@ -2,6 +2,7 @@ internal import ClusterModel
 internal import Daemon
 internal import Foundation
 internal import GarbageCollection
+internal import GoFormats
 internal import Interfaces
 internal import Rootless
 internal import Worker
@@ -46,12 +47,10 @@ struct BuildkitdArguments {
     init(_ arguments: [String]) throws(ConfigurationError) {
         var rest = arguments[...]
         while let argument = rest.popFirst() {
-            let parts = argument.drop { $0 == "-" }.split(
-                separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
-            let (name, inline) = (String(parts[0]), parts.dropFirst().first.map(String.init))
+            let flag: Substring = argument.drop { $0 == "-" }
+            let (name, inline) = flag.cut(at: "=")
             if !argument.hasPrefix("-") || !(readSwitch(name, inline) || readOption(name, inline, &rest)) {
-                passed.append(
-                    argument.hasPrefix("-") && name.count > 1 ? "--" + parts.joined(separator: "=") : argument)
+                passed.append(argument.hasPrefix("-") && name.count > 1 ? "--\(flag)" : argument)
             }
         }
         guard problems.isEmpty else { throw ConfigurationError(problems: problems, isUsage: true) }

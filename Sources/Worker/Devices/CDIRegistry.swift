@@ -88,10 +88,10 @@ package struct CDIRegistry: Sendable {
 
     /// Returns the devices that match a name: one device, all (`KIND=*`) or the first (`KIND`) of a kind, or a class.
     private func find(_ name: String) -> [Device] {
-        let parts = name.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
-        let ofKind = name.contains("/") ? devices.filter { $0.kind == parts[0] } : []
+        let (kind, device) = name.cut(at: "=")
+        let ofKind = name.contains("/") ? devices.filter { $0.kind == kind } : []
         let found =
-            switch parts.count > 1 ? parts[1] : "" {
+            switch device ?? "" {
             case "": Array(ofKind.prefix(1))
             case "*": ofKind
             default: ofKind.filter { $0.name == name }

@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// The user and groups of a step, resolved from `/etc/passwd` and `/etc/group` of its root file system.
 struct StepUser: Hashable, Sendable {
     var uid: UInt32
@@ -8,15 +10,13 @@ struct StepUser: Hashable, Sendable {
 
     /// Resolves `uid`, `name`, `uid:gid` or `name:group`; empty is root.
     static func resolve(_ text: String, accounts: UserDatabase) throws(OperationError) -> StepUser {
-        let parts = text.split(separator: ":", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
-        let name = parts.first.flatMap { $0.isEmpty ? nil : $0 } ?? "0"
+        let parts = text.cut(at: ":")
+        let name: String = parts.before.nonEmpty ?? "0"
         let entry = accounts.user(named: name) ?? UInt32(name).flatMap { accounts.user(id: $0) }
         guard let uid = entry?.uid ?? UInt32(name) else { throw .userNotFound(name) }
         var user = StepUser(uid: uid, gid: entry?.gid ?? 0, home: entry?.home ?? "/")
-        if parts.count == 2, !parts[1].isEmpty {
-            guard let gid = accounts.group(named: parts[1]) ?? UInt32(parts[1]) else {
-                throw .groupNotFound(parts[1])
-            }
+        if let group = parts.after?.nonEmpty {
+            guard let gid = accounts.group(named: group) ?? UInt32(group) else { throw .groupNotFound(group) }
             user.gid = gid
         } else if let entry {
             user.supplementaryGroups = accounts.groups(ofMember: entry.name)

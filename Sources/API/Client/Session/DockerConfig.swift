@@ -43,7 +43,7 @@ package struct DockerConfig: Sendable, Hashable {
     ///
     /// - Throws: `TextFileError` if the file exists, and cannot be read as text.
     package init(environment: [String: String], warn: (String) -> Void) throws {
-        func variable(_ name: String) -> String? { environment[name].flatMap { $0.isEmpty ? nil : $0 } }
+        func variable(_ name: String) -> String? { environment[name]?.nonEmpty }
         let home = variable("HOME") ?? getpwuid(getuid()).map { String(cString: $0.pointee.pw_dir) } ?? ""
         let path = (variable("DOCKER_CONFIG") ?? home + "/.docker") + "/config.json"
         // A container that runs with another user ID often keeps a `HOME` which that user cannot enter.
@@ -119,11 +119,10 @@ package struct DockerConfig: Sendable, Hashable {
                 throw .malformed(path: path, reason: "auths[\"\(key)\"].auth is not base64")
             }
             let text = String(decoding: data.prefix { $0 != 0 }, as: UTF8.self)
-            guard let colon = text.firstIndex(of: ":") else {
+            guard case (let username, let secret?) = text.cut(at: ":") else {
                 throw .malformed(path: path, reason: "auths[\"\(key)\"].auth is not the base64 of USER:PASSWORD")
             }
-            return RegistryCredentials(
-                username: String(text[..<colon]), secret: String(text[text.index(after: colon)...]))
+            return RegistryCredentials(username: username, secret: secret)
         }
         guard let username = entry.field("username")?.string, let password = entry.field("password")?.string else {
             return nil
@@ -208,7 +207,7 @@ extension JSONValue {
         members.last { $0.name.lowercased() == name.lowercased() }?.value
     }
 
-    fileprivate func text(_ name: String) -> String? { field(name)?.string.flatMap { $0.isEmpty ? nil : $0 } }
+    fileprivate func text(_ name: String) -> String? { field(name)?.string?.nonEmpty }
 }
 
 /// A failure to read credentials.

@@ -42,7 +42,7 @@ struct BuildTrace {
                 Self.span(
                     vertex.name, trace, String(id), parent: root, interval.started, completed,
                     ["vertex": "\(vertex.digest)", "vertex.cached": "\(vertex.isCached)"],
-                    error: vertex.error.isEmpty ? nil : vertex.error, children: 0))
+                    error: vertex.error.nonEmpty, children: 0))
         }
         return spans.flatMap { $0.compact + [UInt8(ascii: "\n")] }
     }

@@ -204,7 +204,7 @@ package struct ImageWriter: Sendable {
             let repository = registry.repository(
                 of: Reference(host: origin.host, repository: origin.repository, digest: blob.digest),
                 credentials: credentials)
-            wanted.urls = origin.urls.isEmpty ? nil : origin.urls
+            wanted.urls = origin.urls.nonEmpty
             do {
                 return try await loader.fetch(
                     wanted, from: RegistryBlobs(repository), blobFetcher: nil, progress: progress)

@@ -73,7 +73,7 @@ extension BuildPlan {
             for (name, variable) in cacheVariables[type] ?? [:] where attributes[name] == nil {
                 // The node prefers `url_v2`, and would send the token to another server than the one that was named.
                 if name == "url_v2", fields["url"] != nil, fields["version"] == "2" { continue }
-                attributes[name] = system.environment[variable].flatMap { $0.isEmpty ? nil : $0 }
+                attributes[name] = system.environment[variable]?.nonEmpty
             }
         }
         return .init(type: type, attributes: attributes)

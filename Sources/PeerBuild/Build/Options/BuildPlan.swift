@@ -126,7 +126,7 @@ struct BuildPlan {
         defer {
             if isRemote, request.directories["dockerfile"] != nil { request.attributes["dockerfilekey"] = "dockerfile" }
         }
-        switch options.file.flatMap({ $0.isEmpty ? nil : $0 }) {
+        switch options.file?.nonEmpty {
         case "-"?: try addDockerfile(try system.standardInput(), system)
         case let file? where Self.isURL(file):
             guard let bytes = system.remoteDockerfile else {
@@ -284,7 +284,7 @@ struct BuildPlan {
         for field in fields.fields where !["id", "src", "source", "env", "type"].contains(field.key) {
             throw CommandError(usage: "--secret \(text): \(field.key) is not a field of a secret")
         }
-        func value(_ key: String) -> String? { fields[key].flatMap { $0.isEmpty ? nil : $0 } }
+        func value(_ key: String) -> String? { fields[key]?.nonEmpty }
         let file: String? = value("src") ?? value("source")
         if let name = value("env") ?? (fields["type"] == "env" ? file ?? id : nil) {
             request.secrets[id] = .environment(name)
@@ -318,9 +318,9 @@ struct BuildPlan {
     }
 
     mutating func addAgent(_ text: String, _ system: ClientSystem) throws {
-        let parts: [Substring] = text.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
-        let id: String = parts[0].isEmpty ? "default" : String(parts[0])
-        let given: String? = parts.dropFirst().first { !$0.isEmpty }.map(String.init)
+        let (name, value) = text.cut(at: "=")
+        let id: String = name.nonEmpty ?? "default"
+        let given: String? = value?.nonEmpty
         guard let socket = given ?? system.environment["SSH_AUTH_SOCK"] else {
             throw CommandError("--ssh \(text): no SSH agent; start one with ssh-agent or use ID=SOCKET")
         }
@@ -336,10 +336,10 @@ struct BuildPlan {
     // MARK: Parsing
 
     static func pair(_ text: String, flag: String) throws(CommandError) -> (String, String) {
-        guard let equals = text.firstIndex(of: "="), equals > text.startIndex else {
+        guard case (let name, let value?) = text.cut(at: "="), !name.isEmpty else {
             throw CommandError(usage: "\(flag) \(text): must be NAME=VALUE")
         }
-        return (String(text[..<equals]), String(text[text.index(after: equals)...]))
+        return (name, value)
     }
 
     /// A path that exists is none, such as `github.com/org/app` below a `GOPATH`.

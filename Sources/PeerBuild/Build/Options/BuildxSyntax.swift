@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// Rewrites a command line from the syntax of Docker's tools (spf13/pflag) to that of swift-argument-parser.
 ///
 /// In pflag, a switch accepts `=true` or `=false`, a value may be empty or start with a dash, and a short option's
@@ -64,9 +66,8 @@ enum BuildxSyntax {
     private static func flags(in argument: String, of known: Flags) -> [(name: String, value: String?)]? {
         let isLong = known.allowsSingleDash && argument.hasPrefix("-") && argument.prefix { $0 != "=" }.count > 2
         if isLong || argument.hasPrefix("--") {
-            let parts = argument.dropFirst(argument.hasPrefix("--") ? 2 : 1)
-                .split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
-            return [(String(parts[0]), parts.dropFirst().first.map(String.init))]
+            let (name, value) = argument.dropFirst(argument.hasPrefix("--") ? 2 : 1).cut(at: "=")
+            return [(name, value)]
         }
         guard argument.hasPrefix("-"), argument != "-" else { return nil }
         var (rest, flags) = (argument.dropFirst(), [(name: String, value: String?)]())

@@ -17,9 +17,9 @@ struct CSVFields: Hashable {
     /// Keys are lowercased unless `keepsCase` is set, which is for keys that are passed on, such as to an SBOM scanner.
     init(_ text: String, flag: String, keepsCase: Bool = false) throws(CommandError) {
         for part in try Self.split(text, flag: flag) {
-            let pair = part.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
-            let key = keepsCase ? pair[0] : pair[0].lowercased().filter { $0 != " " }
-            fields.append(Field(key: pair.count == 2 ? key : pair[0], value: pair.count == 2 ? pair[1] : nil))
+            let (name, value) = part.cut(at: "=")
+            let key: String = keepsCase || value == nil ? name : name.lowercased().filter { $0 != " " }
+            fields.append(Field(key: key, value: value))
         }
     }
 

@@ -1,5 +1,6 @@
 internal import Client
 internal import Exporters
+internal import GoFormats
 internal import Interfaces
 
 /// Translates `--output`, `--push`, `--save`, `--load`, `--tag` and `--annotation` to exporters.
@@ -101,12 +102,11 @@ struct OutputFlags {
     private static func annotate(_ exporter: inout SolveOptions.Exporter, _ text: String) throws(CommandError) {
         let (name, value) = try BuildPlan.pair(text, flag: "--annotation")
         let types = ["index", "manifest", "index-descriptor", "manifest-descriptor"]
-        guard let colon = name.firstIndex(of: ":") else {
+        guard case (let selected, let key?) = name.cut(at: ":") else {
             exporter.attributes["annotation." + name] = value
             return
         }
-        let key = name[name.index(after: colon)...]
-        for type in name[..<colon].split(separator: ",") {
+        for type in selected.split(separator: ",") {
             guard types.contains(where: { type == $0 || type.hasPrefix($0 + "[") }) else {
                 throw CommandError(
                     usage: "--annotation \(text): \(type) is not one of \(types.joined(separator: ", "))")

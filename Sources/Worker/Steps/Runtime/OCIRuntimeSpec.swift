@@ -81,7 +81,7 @@ struct OCIRuntimeSpec {
     private var processJSON: JSONValue {
         let user = process.user
         let capabilities = isInsecure ? LinuxCapabilities.ofThisProcess : Self.defaultCapabilities
-        let groups = user.supplementaryGroups.isEmpty ? nil : user.supplementaryGroups
+        let groups = user.supplementaryGroups.nonEmpty
         return JSONValue([
             "terminal": hasTerminal, "user": JSONValue(["uid": user.uid, "gid": user.gid, "additionalGids": groups]),
             "args": process.arguments, "env": process.environment, "cwd": process.directory,
