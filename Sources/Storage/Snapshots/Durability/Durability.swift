@@ -4,7 +4,7 @@ internal import Glibc
 internal import Synchronization
 internal import Transfer
 
-/// Decides when the data of the store is synced, and is the only one to know what a power failure could lose.
+/// Syncs the files of layers, and is the only one to record what a power failure could lose.
 ///
 /// A layer is synced before it is published. Only a large one that can be fetched or made again is synced while it is in
 /// use, because the disk is slower than the network. Each kind of data has its own record, by what must survive a crash:
