@@ -17,7 +17,7 @@ package enum WireLimits {
     package static let pendingHandshakesMax = 64
     /// Whether ciphers run on their own threads by default; not with few CPUs, which readers and writers need as well.
     ///
-    /// With both ends on two cores, the handover cost a quarter of the throughput (docs/explanation/layer-transfer.md).
+    /// With both ends on two cores, the handover cost a quarter of the throughput (docs/explanation/performance.md).
     package static let usesCipherThreads = sysconf(Int32(_SC_NPROCESSORS_ONLN)) >= 4
     /// The maximum number of links.
     ///
