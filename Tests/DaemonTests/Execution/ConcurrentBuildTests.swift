@@ -205,10 +205,11 @@ struct ConcurrentBuildTests {
         async throws
     {
         try await TestCluster.with(1) { cluster in
-            // A larger page cache in the same sampling interval would hide the short peak.
+            // A larger page cache in the same sampling interval would hide the short peak. The file stays, because
+            // under cgroup v1, the huge pages of other processes can explain a page cache that no sample has seen.
             let script =
                 "busybox dd if=/dev/zero of=/dev/null bs=20M count=1; busybox sleep 1; "
-                + "busybox dd if=/dev/zero of=/f bs=1M count=90; busybox rm /f"
+                + "busybox dd if=/dev/zero of=/f bs=1M count=90"
             let run = try await Run([script], of: cluster, options: ["attest:provenance": "mode=min"])
             try await run.task.value
             let usage = try #require(cluster.nodes[0].builds.report(of: nil)?.vertices.compactMap(\.usage).first)
