@@ -19,7 +19,9 @@ struct SessionParityTests {
             let names = random.element(of: [directories, files, wildcards, wildcards])
             return random.element(of: names)
         }
-        return (random.below(4) == 0 ? "!" : "") + parts.joined(separator: "/")
+        // By a bug in fsutil's pruning, buildx does not look into the directories that `a/*/**` matches.
+        let kept = parts.suffix(2) == ["*", "**"] ? parts.dropLast() : parts[...]
+        return (random.below(4) == 0 ? "!" : "") + kept.joined(separator: "/")
     }
 
     @Test(arguments: withCommitSeeds(0..<2))
