@@ -48,14 +48,14 @@ struct BucketCollector: Sendable {
     /// Runs `work` unless a listing shows the lease of another node; it needs no conditional write.
     private func withLease(_ work: () async throws -> Void) async throws {
         let (own, objects) = (String(RandomBytes.seed(), radix: 16), client.objects)
-        do { try await objects.write(Self.leasePrefix + own, [0]) } catch let error as BucketError
-            where error.condition == .unwritable
-        {
-            // A collection may be what frees a full bucket.
-            return try await work()
+        let written: Result<Void, any Error> = await Self.despiteCancellation {
+            try await objects.write(Self.leasePrefix + own, [0])
         }
+        // A collection may be what frees a full bucket.
+        if case .failure(let error as BucketError) = written, error.condition == .unwritable { return try await work() }
         var (ended, failure) = ([own], (any Error)?.none)
         do {
+            try written.get()
             for _ in 0..<Self.leaseListingsMax {
                 let leases = try await objects.list(Self.leasePrefix)
                 // The server's clock decides.
@@ -68,9 +68,16 @@ struct BucketCollector: Sendable {
             }
         } catch { failure = error }
         let names = ended.map { Self.leasePrefix + $0 }
-        // A node that stops must not make the others wait.
-        try? await BucketClient.wait(BucketClient.waitMax, in: client.jobs) { try await objects.delete(names) }
+        _ = await Self.despiteCancellation { try await objects.delete(names) }
         if let failure { throw failure }
+    }
+
+    /// Completes a request for a lease even if the node stops, because a lease that remains keeps all from collecting.
+    private static func despiteCancellation(
+        _ request: @escaping @Sendable () async throws -> Void
+    ) async -> Result<Void, any Error> {
+        let limit: Duration = BucketClient.waitMax
+        return await Task { try await withTimeout(limit, orThrow: BucketError.slow(limit), request) }.result
     }
 
     private func run(bytesMax: Int64) async throws {
