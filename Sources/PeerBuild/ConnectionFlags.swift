@@ -41,10 +41,10 @@ struct ConnectionFlags: ParsableArguments {
         /// Runs `body`, and names the context if its nodes are unreachable.
         func explaining<Result>(_ body: () async throws -> Result) async throws -> Result {
             do { return try await body() } catch var error as UnreachableError {
-                error.remedy = context.map {
-                    "check the cluster of the context \($0.name), or select the local node with "
-                        + "`peerbuild context use default`"
-                }
+                guard let context else { throw error }
+                error.remedy =
+                    "check the cluster of the context \(context.name), or select the local node with "
+                    + "`peerbuild context use default`"
                 throw error
             }
         }
