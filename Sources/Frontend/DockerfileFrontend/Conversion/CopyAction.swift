@@ -74,7 +74,7 @@ extension Instruction.Copy {
                 path = String(source[..<pivot.lowerBound])
                 pattern = String(source[pivot.upperBound...])
             }
-            pattern = String(GoPath.rooted(pattern).dropFirst())
+            pattern = String(GoPath.rooted(pattern).unicodeScalars.dropFirst())
             action.includePatterns = [pattern]
             // Unlike the pattern, the required path is absolute.
             if !source.contains(where: { "*?[\\".contains($0) }) {
