@@ -139,7 +139,7 @@ package actor RecordReconciliation: NodeComponent {
         try await records.add(theirs, key: key, aliases: [], cost: own.cost, name: own.description)
         for (alias, reads) in aliases { try await records.add(alias: alias, reads: reads, to: key) }
         logger.info(
-            "a step ran on both sides of a network partition; keeping the earlier result",
+            "a step ran on two nodes that could not reach each other; keeping the earlier result",
             metadata: ["step": "\(own.description)", "node": "\(dialer.name(of: peer))"])
         return false
     }
