@@ -82,6 +82,17 @@ import Testing
             try #require(wanted.explanation(among: [broken])).contains("n3: gives steps no network: nft is missing"))
     }
 
+    @Test func `a step without a node is not blamed on a network that no node is meant to give`() throws {
+        var wanted = PlacementConstraints()
+        wanted.needsNetwork = true
+        var nodes = (1...2).map { node($0, Self.amd64, [.noStepNetwork, .stepNetworkDisabled]) }
+        nodes[0].slots = 0
+        wanted.excludedNodes = [nodes[1].peer]
+        let text = try #require(wanted.obstacles(among: nodes))
+        #expect(!text.contains("network") && text.contains("n2: has already failed or lost the step"), "\(text)")
+        #expect(wanted.obstacles(among: [node(3, Self.amd64, .noStepNetwork)])?.contains("requires a network") == true)
+    }
+
     @Test(arguments: [
         ("disk=ssd", ["n1"]), ("disk==ssd", ["n1"]), ("disk!=ssd", ["n2", "n3"]), ("disk=", []),
         ("org.mobyproject.buildkit.worker.hostname=n3", ["n3"]),

@@ -153,6 +153,13 @@ package struct PlacementConstraints: Hashable, Sendable {
             + "(\((lines + rest).joined(separator: "; "))); \(required[0].remedy)"
     }
 
+    /// Like `explanation`, for a vertex that no node has got; a network that is not enforced cannot be the cause.
+    package func obstacles(among nodes: [NodeInfo]) -> String? {
+        var enforced: PlacementConstraints = self
+        enforced.needsNetwork = resolved(among: nodes).needsNetwork
+        return enforced.explanation(among: nodes)
+    }
+
     /// The maximum number of reasons, and of node names per reason, in an error message.
     private static let listedMax = 8
 
@@ -163,7 +170,7 @@ package struct PlacementConstraints: Hashable, Sendable {
 
     /// Explains why a node that meets the requirements does not get the vertex.
     private func state(of node: NodeInfo) -> String {
-        if excludedNodes.contains(node.peer) { return "has already failed the step" }
+        if excludedNodes.contains(node.peer) { return "has already failed or lost the step" }
         return node.condition == .draining ? "is cordoned or draining" : "cannot run steps"
     }
 

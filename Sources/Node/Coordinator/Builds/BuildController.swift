@@ -99,7 +99,7 @@ package final class BuildController: BuildBackend, NodeComponent {
         where !name.isDevice && !scheduler.isAllowed(name) {
             var constraints = PlacementConstraints()
             constraints.entitlements = NodeCapabilities.restrictedEntitlements.filter { $0 == name }
-            let reason = await scheduler.explain(constraints, reported: [:]).map { ": " + $0 } ?? ""
+            let reason = await scheduler.explain(constraints, hasRun: false, reported: [:]).map { ": " + $0 } ?? ""
             throw BuildError("granting entitlement \(name) is not allowed by build daemon configuration" + reason)
         }
         let project = "\(request.attributes["vcs:source"] ?? "") \(BuildName.of(request))"

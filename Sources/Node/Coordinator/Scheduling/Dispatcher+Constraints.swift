@@ -86,7 +86,9 @@ extension Dispatcher {
         else { return outcome }
         let lackedPlatform = wanted.platform?.os == "linux" && work.step.constraints.platform != wanted.platform
         let lackedNetwork = wanted.needsNetwork && !work.step.constraints.needsNetwork && failure.exitCode != nil
-        guard lackedPlatform || lackedNetwork, let reason = await scheduler.explain(wanted, reported: reported) else {
+        guard lackedPlatform || lackedNetwork,
+            let reason = await scheduler.explain(wanted, hasRun: true, reported: reported)
+        else {
             return outcome
         }
         failure.message += "; " + reason

@@ -146,7 +146,8 @@ package final class Dispatcher: Sendable {
                 work.broadcaster.status(.done("moving from the queue of \(busy) to a free slot of \(next)"))
             }
         }
-        return .unplaceable(work.id, reason: await scheduler.explain(moves.request.constraints, reported: reported))
+        let reason: String? = await scheduler.explain(moves.request.constraints, hasRun: false, reported: reported)
+        return .unplaceable(work.id, reason: reason)
     }
 
     private func place(

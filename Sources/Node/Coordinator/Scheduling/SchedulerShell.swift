@@ -79,8 +79,11 @@ package actor SchedulerShell: NodeComponent {
     }
 
     /// Describes the constraints that each node does not meet; nil if all nodes meet them.
-    func explain(_ constraints: PlacementConstraints, reported: [PeerID: NodeCapabilities]) -> String? {
-        guard let text = constraints.explanation(among: [coordinator] + peers(reported)) else { return nil }
+    func explain(_ constraints: PlacementConstraints, hasRun: Bool, reported: [PeerID: NodeCapabilities]) -> String? {
+        let nodes: [NodeInfo] = [coordinator] + peers(reported)
+        guard let text = hasRun ? constraints.explanation(among: nodes) : constraints.obstacles(among: nodes) else {
+            return nil
+        }
         let stalled = dialer.upPeers.count - dialer.livePeers.count
         return stalled > 0 ? text + "; nodes excluded because their transfers stall: \(stalled)" : text
     }
