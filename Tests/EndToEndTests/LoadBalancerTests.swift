@@ -43,7 +43,7 @@ extension EndToEnd {
             @discardableResult
             func buildThrough(_ word: String, fault: (TestNode) async throws -> Void) async throws -> String {
                 let context = try workspace.context(
-                    "FROM base\nCOPY word /\nRUN echo begun && sleep 2 && cp word out\nFROM scratch\nCOPY --from=0 /out /",
+                    "FROM base\nCOPY word /\nRUN echo begun; \(Workspace.pause); cp word out\nFROM scratch\nCOPY --from=0 /out /",
                     ["word": word])
                 let flags = ["--progress", "plain", "--build-context", cluster.base.argument, "-o", context + "-out"]
                 let build = try workspace.start(
@@ -55,8 +55,11 @@ extension EndToEnd {
                     if try await node.status().builds.contains(where: { $0.home == node.name }) { coordinator = node }
                 }
                 try await fault(try #require(coordinator))
-                let result = try await build.end(within: 120)
-                try #require(result.status == 0 && result.errors.contains("is unreachable"), "\(result.errors)")
+                try await eventually("the client notices", within: 120, state: { build.errors }) {
+                    build.errors.contains("is unreachable")
+                }
+                let result = try await workspace.resumeSteps(of: build)
+                try #require(result.status == 0, "\(result.errors)")
                 #expect(try workspace.text(of: context + "-out/out") == word)
                 return result.errors
             }

@@ -7,9 +7,9 @@ extension EndToEnd {
     @Suite struct NodeLoss {
         private static let dockerfile = """
             FROM base AS left
-            RUN sleep 4; echo left > /left
+            RUN \(Workspace.pause); echo left > /left
             FROM base AS right
-            RUN sleep 4; echo right > /right
+            RUN \(Workspace.pause); echo right > /right
             FROM base
             COPY --from=left /left /left
             COPY --from=right /right /right
@@ -30,7 +30,7 @@ extension EndToEnd {
                 let (name, executor) = try await Self.stepElsewhere(of: build, at: coordinator, in: cluster)
                 executor.send(signal)
 
-                let result = try await build.end()
+                let result = try await workspace.resumeSteps(of: build)
                 #expect(result.status == 0, "\(result.errors)")
                 #expect(try workspace.text(of: tree + "/both") == "left\nright\n")
                 let explanation = try await coordinator.explain()
@@ -62,9 +62,11 @@ extension EndToEnd {
                     ["--addr", "\(coordinator.address),\(next.address)", "-o", "type=local,dest=\(tree)"])
                 let (name, _) = try await Self.stepElsewhere(of: build, at: coordinator, in: cluster)
                 try await coordinator.crash()
-                let result = try await build.end()
+                try await eventually("the build fails over", state: { build.errors }) {
+                    build.errors.contains("failing over to the next node")
+                }
+                let result = try await workspace.resumeSteps(of: build)
                 #expect(result.status == 0, "\(result.errors)")
-                #expect(result.errors.contains("failing over to the next node"), "\(result.errors)")
                 #expect(try workspace.text(of: tree + "/both") == "left\nright\n")
                 let again = try await next.explain().vertices ?? []
                 #expect(again.contains { $0.name == name && $0.outcome != "executed" }, "\(again)")
@@ -78,7 +80,7 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, slots: 1)
                 let context = try workspace.context(
-                    Self.dockerfile.replacingOccurrences(of: "sleep 4", with: "echo started-$((6*7)); sleep 300"))
+                    Self.dockerfile.replacing(Workspace.pause, with: "echo started-$((6*7)); sleep 300"))
                 let build = try cluster["a"].startBuild(context, base: cluster.base)
                 try await eventually("steps run on two nodes", state: { build.errors }) {
                     // A node that has just started also has child processes, which set up its network.
@@ -127,7 +129,7 @@ extension EndToEnd {
         @Test func `a step that fails on its own is not retried on another node`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, slots: 1)
-                let text = Self.dockerfile.replacingOccurrences(of: "sleep 4;", with: "sleep 1; test -e /absent &&")
+                let text = Self.dockerfile.replacing(Workspace.pause + ";", with: "sleep 1; test -e /absent &&")
                 let result = try await cluster["a"].build(try workspace.context(text), base: cluster.base)
                 #expect(result.status == 1)
                 #expect(result.errors.split(separator: "\n").count { $0.hasPrefix("ERROR: failed to solve") } == 1)
