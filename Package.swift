@@ -445,7 +445,7 @@ let package = Package(
                 "GarbageCollection", "GitSource", "Gossip", "History", "HTTP", "HTTPServing", "ImageCatalog",
                 "ImageSource", "Interfaces", "LLB", "Login", "NodeFixtures", "OCI", "Provenance", "Registry",
                 "RegistryFixtures", "RemoteCache", "SavedImages", "Scheduler", "Snapshots", "Sodium", "Solver",
-                "SourcePolicies", "Tasks", "Transfer", "Wire", "Worker", logging, protobuf,
+                "SourcePolicies", "StepFixtures", "Tasks", "Transfer", "Wire", "Worker", logging, protobuf,
             ]),
         tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
@@ -453,7 +453,8 @@ let package = Package(
             "EndToEndTests",
             [
                 "Archive", "Client", "ClusterModel", "ControlAPI", "Files", "GRPCTransport", "HTTP", "Interfaces",
-                "OCI", "Protos", "Provenance", "RegistryFixtures", "RemoteCache", "Snapshots", "Transfer", grpcCore,
+                "OCI", "Protos", "Provenance", "RegistryFixtures", "RemoteCache", "Snapshots", "StepFixtures",
+                "Transfer", grpcCore,
             ]),
         tests("FilesTests", ["Files", "Rootless"]),
         tests("FileSyncTests", ["Files", "FileSync", "Interfaces", "OCI", "Protos", protobuf]),
@@ -538,6 +539,7 @@ let package = Package(
             "SchedulerTests",
             ["Admission", "CacheMap", "ClusterModel", "LLB", "OCI", "Scheduler", "SeedFixtures", "Solver"]),
         target("SeedFixtures", in: "Tests", []),
+        target("StepFixtures", in: "Tests", []),
         tests(
             "SnapshotsTests",
             [

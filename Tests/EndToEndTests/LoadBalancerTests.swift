@@ -1,5 +1,6 @@
 internal import Foundation
 internal import Glibc
+internal import StepFixtures
 internal import Testing
 
 extension EndToEnd {
@@ -43,7 +44,7 @@ extension EndToEnd {
             @discardableResult
             func buildThrough(_ word: String, fault: (TestNode) async throws -> Void) async throws -> String {
                 let context = try workspace.context(
-                    "FROM base\nCOPY word /\nRUN echo begun; \(Workspace.pause); cp word out\nFROM scratch\nCOPY --from=0 /out /",
+                    "FROM base\nCOPY word /\nRUN echo begun; \(StepPause.command); cp word out\nFROM scratch\nCOPY --from=0 /out /",
                     ["word": word])
                 let flags = ["--progress", "plain", "--build-context", cluster.base.argument, "-o", context + "-out"]
                 let build = try workspace.start(

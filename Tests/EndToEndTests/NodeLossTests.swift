@@ -1,5 +1,6 @@
 internal import Foundation
 internal import Glibc
+internal import StepFixtures
 internal import Testing
 
 /// Builds while nodes fail.
@@ -7,9 +8,9 @@ extension EndToEnd {
     @Suite struct NodeLoss {
         private static let dockerfile = """
             FROM base AS left
-            RUN \(Workspace.pause); echo left > /left
+            RUN \(StepPause.command); echo left > /left
             FROM base AS right
-            RUN \(Workspace.pause); echo right > /right
+            RUN \(StepPause.command); echo right > /right
             FROM base
             COPY --from=left /left /left
             COPY --from=right /right /right
@@ -80,7 +81,7 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, slots: 1)
                 let context = try workspace.context(
-                    Self.dockerfile.replacing(Workspace.pause, with: "echo started-$((6*7)); sleep 300"))
+                    Self.dockerfile.replacing(StepPause.command, with: "echo started-$((6*7)); sleep 300"))
                 let build = try cluster["a"].startBuild(context, base: cluster.base)
                 try await eventually("steps run on two nodes", state: { build.errors }) {
                     // A node that has just started also has child processes, which set up its network.
@@ -129,7 +130,7 @@ extension EndToEnd {
         @Test func `a step that fails on its own is not retried on another node`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, slots: 1)
-                let text = Self.dockerfile.replacing(Workspace.pause + ";", with: "sleep 1; test -e /absent &&")
+                let text = Self.dockerfile.replacing(StepPause.command + ";", with: "sleep 1; test -e /absent &&")
                 let result = try await cluster["a"].build(try workspace.context(text), base: cluster.base)
                 #expect(result.status == 1)
                 #expect(result.errors.split(separator: "\n").count { $0.hasPrefix("ERROR: failed to solve") } == 1)

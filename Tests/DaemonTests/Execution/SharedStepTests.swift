@@ -4,6 +4,7 @@ import Interfaces
 import LLB
 import Scheduler
 import Solver
+import StepFixtures
 import SwiftProtobuf
 import Testing
 
@@ -29,7 +30,8 @@ struct SharedStepTests {
     ) async throws {
         try await TestCluster.with(2) { cluster in
             let definition = try TestGraph.chain(
-                ["echo begun; sleep 2; echo ended; echo made > /o"], session: sharing == .oneGraph ? "first" : nil)
+                ["echo begun; \(StepPause.command); echo ended; echo made > /o"],
+                session: sharing == .oneGraph ? "first" : nil)
             let coordinators = [cluster.nodes[0], cluster.nodes[sharing == .twoNodes ? 1 : 0]]
             let sessions = ["first", "second"].map { cluster.session($0) }
             let screens = [Screen(), Screen()]
@@ -59,6 +61,9 @@ struct SharedStepTests {
                 }
                 try await TestCluster.wait("the second client sees it") { screens[1].log == "begun\n" }
                 await first.abandon(reason: "the client has gone")
+                // This is the first build's task, or that of its events.
+                try await group.next()
+                try await TestCluster.wait("the step pauses") { try StepPause.resume() }
                 try await group.waitForAll()
             }
             #expect(screens[1].log == "begun\nended\n")
@@ -69,7 +74,7 @@ struct SharedStepTests {
     @Test func `a build joins a running local step even if the arbiter has lost its claim`() async throws {
         try await TestCluster.with(1) { cluster in
             let node = cluster.nodes[0]
-            let definition = try TestGraph.chain(["echo begun; sleep 2; echo made > /o"])
+            let definition = try TestGraph.chain(["echo begun; \(StepPause.command); echo made > /o"])
             try await withThrowingTaskGroup(of: Void.self) { group in
                 for number in 0..<2 {
                     let handle = try await node.builds.beginBuild(
@@ -82,6 +87,7 @@ struct SharedStepTests {
                     // Like an arbiter that has just replaced another one.
                     for claim in UInt64(1)...8 { await node.claimServer.release(ClaimID(number: claim)) }
                 }
+                try await TestCluster.wait("the step pauses") { try StepPause.resume() }
                 try await group.waitForAll()
             }
             #expect(await cluster.executed() == 1)

@@ -1,6 +1,7 @@
 internal import Foundation
 internal import Glibc
 internal import OCI
+internal import StepFixtures
 
 /// A test's directory, together with all that the test starts.
 ///
@@ -172,19 +173,10 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
         }
     }
 
-    /// A command that holds a step until `resumeSteps` ends it, with a status other than 0.
-    ///
-    /// It is unique to this process, whose tests run one at a time.
-    static let pause = "sleep \(100_000_000 + getpid())"
-
-    /// Ends each `pause`, until the build has ended.
-    func resumeSteps(of build: Command, within seconds: Double = 120) async throws -> Command.Result {
-        let paused = Data((Self.pause.replacing(" ", with: "\0") + "\0").utf8)
-        try await eventually("the build ends", within: seconds, state: { build.errors }) {
-            for pid in try FileManager.default.contentsOfDirectory(atPath: "/proc").compactMap({ Int32($0) })
-            where (try? FileHandle(forReadingAtPath: "/proc/\(pid)/cmdline")?.readToEnd()) == paused {
-                kill(pid, SIGKILL)
-            }
+    /// Ends each `StepPause`, until the build has ended.
+    func resumeSteps(of build: Command) async throws -> Command.Result {
+        try await eventually("the build ends", within: 120, state: { build.errors }) {
+            try StepPause.resume()
             return !build.isRunning
         }
         return try await build.end()
