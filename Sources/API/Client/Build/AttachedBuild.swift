@@ -37,7 +37,7 @@ package struct AttachedBuild: Sendable {
                 }
             }
         }
-        guard !end.hasError else { throw SolveError(end.error) }
+        guard !end.hasError else { throw SolveError(RPCError(end.error)) }
         return end.images
     }
 
@@ -67,7 +67,7 @@ package struct AttachedBuild: Sendable {
                 throw RPCError(code: .unavailable, message: "the node closed the stream without the build's result")
             }
         } catch let error as RPCError where error.code == .unavailable {
-            throw UnreachableError(failures: [.init(address: connection.address, reason: error.message)])
+            throw UnreachableError(at: connection.address, reason: error.message)
         }
     }
 }

@@ -16,30 +16,22 @@ package struct SolveError: Error, Sendable, CustomStringConvertible {
 
     package var message: String
     package var sources: [Source]
-    package var isCancelled: Bool
+    private let code: RPCError.Code
+    package var isCancelled: Bool { code == .cancelled }
     /// Whether the connection broke before the node reported the build's result.
-    package private(set) var isConnectionLost = false
+    package var isConnectionLost: Bool { code == .unavailable }
     /// Whether the node still runs a build with this reference, because it has not yet noticed the broken connection.
-    private(set) var isReferenceInUse = false
+    var isReferenceInUse: Bool { code == .alreadyExists }
     /// Whether `peerbuild cancel` ended the build, as opposed to a node that is stopping.
-    private(set) var isCancelledByCommand = false
+    let isCancelledByCommand: Bool
 
-    package init(_ error: RPCError) { self.init(error, Google_Rpc_Status(error)) }
-
-    /// Creates the error from the status in a build's record.
-    init(_ status: Google_Rpc_Status) {
-        let code = Status.Code(rawValue: Int(status.code)).flatMap { RPCError.Code($0) } ?? .unknown
-        self.init(RPCError(code: code, message: status.message), status)
-    }
-
-    private init(_ error: RPCError, _ status: Google_Rpc_Status) {
+    package init(_ error: RPCError) {
+        let status: Google_Rpc_Status = Google_Rpc_Status(error)
         message = status.message.isEmpty ? error.message : status.message
         // Builds fail with the code Unknown. Any other code is worth showing.
         if error.code != .unknown { message = "\(error.code): \(message)" }
-        isCancelled = error.code == .cancelled
+        code = error.code
         isCancelledByCommand = status.details.contains { $0.typeURL == Peerbuild_V1_CancelRequest.protoMessageName }
-        isConnectionLost = error.code == .unavailable
-        isReferenceInUse = error.code == .alreadyExists
         sources = status.details.compactMap { detail in
             guard detail.typeURL.hasSuffix("errdefs.Source+json") else { return nil }
             return (try? JSONDecoder().decode(SourceDetail.self, from: detail.value))?.source
@@ -116,5 +108,15 @@ extension Google_Rpc_Status {
         }
         code = Int32(error.code.rawValue)
         message = error.message
+    }
+}
+
+extension RPCError {
+    /// Creates the error that carries a status with its details.
+    init(_ status: Google_Rpc_Status) {
+        self.init(
+            code: Status.Code(rawValue: Int(status.code)).flatMap { RPCError.Code($0) } ?? .unknown,
+            message: status.message,
+            metadata: [Google_Rpc_Status.detailsKey: .binary((try? status.serializedBytes()) ?? [])])
     }
 }

@@ -254,13 +254,3 @@ actor ProxiedBuild {
         return [:]
     }
 }
-
-extension RPCError {
-    /// Creates the error that carries a status with its details.
-    fileprivate init(_ status: Google_Rpc_Status) {
-        self.init(
-            code: Status.Code(rawValue: Int(status.code)).flatMap { RPCError.Code($0) } ?? .unknown,
-            message: status.message,
-            metadata: [Google_Rpc_Status.detailsKey: .binary((try? status.serializedBytes()) ?? [])])
-    }
-}
