@@ -190,6 +190,7 @@ final class ProxiedClient: Sendable {
     /// Serves one call, and returns its trailers.
     func serve(_ call: RelayedCall) async throws -> Metadata {
         let service = call.method.service.fullyQualifiedService
+        let buildID: String = call.header(ClientBuild.buildIDKey) ?? ""
         switch call.method.fullyQualifiedMethod {
         case Control.Method.Session.descriptor.fullyQualifiedMethod:
             let session = ProxiedSession(call, contexts: contexts)
@@ -211,9 +212,9 @@ final class ProxiedClient: Sendable {
         case Peerbuild_V1_Builds.Method.HandOver.descriptor.fullyQualifiedMethod:
             throw RPCError(code: .unimplemented, message: "the proxy moves builds itself")
         case Moby_Buildkit_V1_Frontend_LLBBridge.Method.ExecProcess.descriptor.fullyQualifiedMethod:
-            return try await withBuild(of: call) { try await $0.exec(call) }
+            return try await withBuild(buildID) { try await $0.exec(call) }
         case _ where service == Moby_Buildkit_V1_Frontend_LLBBridge.descriptor.fullyQualifiedService:
-            return try await withBuild(of: call) { try await $0.gateway(call, call.request()) }
+            return try await withBuild(buildID) { try await $0.gateway(call, call.request()) }
         case _ where Self.repeatableServices.contains(service) && call.method.method != "Write":
             return try await forward(call, call.request())
         default:
@@ -223,12 +224,6 @@ final class ProxiedClient: Sendable {
                 throw RPCError(code: .unavailable, message: $0)
             }
         }
-    }
-
-    private func withBuild(
-        of call: RelayedCall, _ body: (ProxiedBuild) async throws -> Metadata
-    ) async throws -> Metadata {
-        try await withBuild(call.metadata[stringValues: ClientBuild.buildIDKey].first { _ in true } ?? "", body)
     }
 
     /// A build's calls arrive in any order, and it is forgotten with the last one.

@@ -39,7 +39,7 @@ final class ProxiedSession: Sendable {
     init(_ call: RelayedCall, contexts: SentContexts) {
         self.contexts = contexts
         self.call = call
-        id = call.metadata[stringValues: ClientSessionTunnel.Header.id].first { _ in true } ?? ""
+        id = call.header(ClientSessionTunnel.Header.id) ?? ""
     }
 
     /// Why its build cannot be repeated, with the remedy.
@@ -84,7 +84,6 @@ final class ProxiedSession: Sendable {
     }
 
     private func serve(_ call: RelayedCall, at services: HTTP2ClientTransport) async throws -> Metadata {
-        func header(_ name: String) -> String? { call.metadata[stringValues: name].first { _ in true } }
         func forbidFailover(because reason: String) { state.withLock { $0.obstacle = $0.obstacle ?? reason } }
         if Self.writingMethods.contains(call.method.fullyQualifiedMethod) { contexts.noteWrite(in: id) }
         switch call.method.fullyQualifiedMethod {
@@ -100,13 +99,13 @@ final class ProxiedSession: Sendable {
         case "moby.upload.v1.Upload/Pull":
             forbidFailover(
                 because: "its context came from standard input, which can be read only once; use a directory or a URL")
-        case "moby.filesync.v1.FileSend/DiffCopy" where header("buildkit-exporter-multi-platform") == nil:
+        case "moby.filesync.v1.FileSend/DiffCopy" where call.header("buildkit-exporter-multi-platform") == nil:
             forbidFailover(
                 because:
                     "the client has begun to receive an archive (--load, or an --output of type tar, oci or docker); "
                     + "run it again, which uses the cache")
         case "moby.filesync.v1.FileSend/DiffCopy":
-            return try await export(call, as: header("buildkit-attachable-exporter-id") ?? "", to: services)
+            return try await export(call, as: call.header("buildkit-attachable-exporter-id") ?? "", to: services)
         default: break
         }
         return try await call.relay(to: services)

@@ -80,6 +80,8 @@ extension RPCError {
 }
 
 extension RelayedCall {
+    func header(_ name: String) -> String? { metadata[stringValues: name].first { _ in true } }
+
     /// Returns the message of a request that is not a stream.
     func request() async throws -> [UInt8] {
         guard let message = try await receive()?.first else {
