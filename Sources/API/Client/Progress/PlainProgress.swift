@@ -43,12 +43,10 @@ package struct PlainProgress: ProgressPrinter {
         return ""
     }
 
-    package mutating func tick(at now: Int64) -> String { flush() }
-
     /// Formats the buffered updates vertex by vertex: statuses, logs, then completion.
     ///
     /// The focused vertex comes first.
-    private mutating func flush() -> String {
+    package mutating func tick(at now: Int64) -> String {
         let update = waiting
         waiting = ProgressUpdate()
         var out = ""
@@ -100,8 +98,7 @@ package struct PlainProgress: ProgressPrinter {
 
     private mutating func show(_ status: ProgressUpdate.Status, _ out: inout String) {
         guard let step = steps[status.vertex] else { return }
-        let isNew = !step.announced.contains(status.id)
-        guard isNew && status.current == 0 || status.endTime != nil else { return }
+        guard status.current == 0 || status.endTime != nil else { return }
         let key = status.endTime == nil ? status.id : status.id + "\u{0}done"
         guard steps[status.vertex]?.announced.insert(key).inserted == true else { return }
         out += "#\(step.number) \(ProgressText.status(status))\n"
@@ -148,7 +145,7 @@ package struct PlainProgress: ProgressPrinter {
 
     /// Formats the remaining updates and the last log lines of the failed steps.
     package mutating func end(at now: Int64) -> String {
-        flush()
+        tick(at: now)
             + failed.compactMap { steps[$0] }.map { ProgressText.failure(of: $0.vertex.name, tail: $0.tail) }.joined()
     }
 }

@@ -62,7 +62,6 @@ enum ProgressText {
     /// Decodes a line of output, and keeps only the text after its last carriage return.
     static func printable(_ bytes: some Sequence<UInt8>) -> String {
         let text = String(decoding: Array(bytes), as: UTF8.self)
-        guard let last = text.split(separator: "\r", omittingEmptySubsequences: true).last else { return "" }
-        return String(last)
+        return String(text.split(separator: "\r", omittingEmptySubsequences: true).last ?? "")
     }
 }

@@ -136,9 +136,7 @@ package struct DockerConfig: Sendable, Hashable {
 
     /// Extracts the host from a key, which may have a scheme and a path.
     static func host(of key: String) -> String {
-        var text = key[...]
-        for scheme in ["https://", "http://"] where text.hasPrefix(scheme) { text = text.dropFirst(scheme.count) }
-        let host = String(text.prefix { $0 != "/" })
+        let host = String(key.trimmingPrefix("https://").trimmingPrefix("http://").prefix { $0 != "/" })
         return hubHosts.contains(host) ? "docker.io" : host
     }
 

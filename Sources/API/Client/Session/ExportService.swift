@@ -33,9 +33,7 @@ struct ExportService: RegistrableRPCService {
         return StreamingServerResponse { writer in
             do {
                 try await receive(request.messages, for: index, image: image, writer)
-            } catch let error as RPCError {
-                throw error
-            } catch {
+            } catch let error where !(error is RPCError) {
                 throw RPCError(code: .unknown, message: "\(error)")
             }
             return [:]
