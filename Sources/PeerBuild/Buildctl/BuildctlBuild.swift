@@ -93,7 +93,6 @@ struct BuildctlBuild: AsyncParsableCommand {
 extension BuildPlan {
     /// Translates the flags of `buildctl build`.
     init(_ options: BuildctlBuild, _ system: ClientSystem) throws {
-        self.init()
         try addFrontend(options, system)
         for text in options.local {
             let (name, directory) = try Self.pair(text, flag: "--local")

@@ -28,15 +28,6 @@ struct ImageTokenCommand: AsyncParsableCommand {
             valueName: "host[:port]"))
     var registry: [String] = []
 
-    private struct Report: Encodable {
-        let token: String
-        let username: String
-        let scope: String
-        let repositories: [String]
-        let expires: String
-        let registries: [String]
-    }
-
     private struct Secret: Encodable {
         let apiVersion = "v1"
         let kind = "Secret"
@@ -70,9 +61,10 @@ struct ImageTokenCommand: AsyncParsableCommand {
         switch format {
         case .text: Terminal.printResult(issued.token)
         case .json:
-            let report = Report(
-                token: issued.token, username: Self.username, scope: issued.scope, repositories: repository,
-                expires: expires, registries: issued.registries)
+            let report: JSONValue = JSONValue([
+                "token": issued.token, "username": Self.username, "scope": issued.scope, "repositories": repository,
+                "expires": expires, "registries": issued.registries,
+            ])
             Terminal.printResult(try report.jsonLine())
         case .kubernetes:
             let hosts = registry.isEmpty ? issued.registries : registry

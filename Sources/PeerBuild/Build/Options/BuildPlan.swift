@@ -38,8 +38,6 @@ struct BuildPlan {
     /// Warnings to print before the build.
     var warnings: [String] = []
 
-    init() {}
-
     init(_ options: BuildFlags, _ system: ClientSystem) throws {
         request.attributes["filename"] = Self.defaultDockerfile
         try addContext(options, system)

@@ -1,14 +1,9 @@
 internal import GoFormats
 
 /// A flag value of comma-separated fields with CSV quoting, such as `type=oci,"dest=a,b.tar"`.
-struct CSVFields: Hashable {
-    private(set) var fields: [Field] = []
-
-    struct Field: Hashable {
-        let key: String
-        /// Nil for a field without `=`.
-        let value: String?
-    }
+struct CSVFields {
+    /// The value is nil for a field without `=`.
+    private(set) var fields: [(key: String, value: String?)] = []
 
     /// Parses `text`.
     ///
@@ -16,10 +11,14 @@ struct CSVFields: Hashable {
     ///
     /// Keys are lowercased unless `keepsCase` is set, which is for keys that are passed on, such as to an SBOM scanner.
     init(_ text: String, flag: String, keepsCase: Bool = false) throws(CommandError) {
-        for part in try Self.split(text, flag: flag) {
+        guard let parts = CSVRecord.fields(of: text) else {
+            throw CommandError(usage: "\(flag) \(text): a quote is not closed")
+        }
+        guard !parts.contains("") else { throw CommandError(usage: "\(flag) \(text): a field is empty") }
+        for part in parts {
             let (name, value) = part.cut(at: "=")
             let key: String = keepsCase || value == nil ? name : name.lowercased().filter { $0 != " " }
-            fields.append(Field(key: key, value: value))
+            fields.append((key: key, value: value))
         }
     }
 
@@ -43,13 +42,5 @@ struct CSVFields: Hashable {
             guard field.contains(where: { ",\"".contains($0) }) else { return field }
             return "\"" + field.replacing("\"", with: "\"\"") + "\""
         }.joined(separator: ",")
-    }
-
-    private static func split(_ text: String, flag: String) throws(CommandError) -> [String] {
-        guard let parts = CSVRecord.fields(of: text) else {
-            throw CommandError(usage: "\(flag) \(text): a quote is not closed")
-        }
-        guard !parts.contains("") else { throw CommandError(usage: "\(flag) \(text): a field is empty") }
-        return parts
     }
 }
