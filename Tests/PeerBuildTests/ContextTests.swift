@@ -107,7 +107,7 @@ import Testing
             "a.example", "tcp://a.example:1234", "a.example:443", "https://a.example/b/#b/x", "http://a.example",
         ]
         #expect(
-            texts.map(LoginCommand.baseURL) == [
+            texts.map({ try? LoginCommand.baseURL($0) }) == [
                 "https://a.example:7980", "https://a.example:7980", "https://a.example:443", "https://a.example/b", nil,
             ])
     }

@@ -31,10 +31,7 @@ struct WhyCommand: AsyncParsableCommand {
 
     static func text(_ response: Peerbuild_V1_WhyResponse, columns: Int) -> String {
         guard !response.steps.isEmpty else { return "build \(response.ref): no step ran" }
-        var against: [String] = []
-        for step in response.steps where !step.against.isEmpty && !against.contains(step.against) {
-            against.append(step.against)
-        }
+        let against: [String] = Array(Set(response.steps.map(\.against).filter { !$0.isEmpty }))
         let compared = against.count == 1 ? ", compared with \(against[0])" : ""
         var lines = ScreenText.wrapped("build \(response.ref)\(compared)", to: columns)
         func add(_ text: String, indent: Int) {

@@ -106,21 +106,21 @@ struct LoginCommand: AsyncParsableCommand {
         guard let text = url ?? (try? store.read(name))?.login?.url else {
             throw CommandError(usage: "name the cluster, as in `peerbuild login https://builds.example.com`")
         }
-        guard let base = Self.baseURL(text) else {
-            throw CommandError(usage: "\"\(text)\" must be a URL with https, such as https://builds.example.com:7980")
-        }
+        let base: String = try Self.baseURL(text)
         let path = authority ?? environment[TLSFlags.authorityVariable]?.nonEmpty
         let earlier = store.names.compactMap { try? store.read($0)?.login }.first { $0.url == base }
         return ClientContext.Login(url: base, authority: try path.map(TokenFlags.read) ?? earlier?.authority)
     }
 
     /// Returns the URL without a final slash for a URL with https, a link to a build, or a host.
-    static func baseURL(_ text: String) -> String? {
-        guard let address = HTTPAddress(text.contains("://") ? text : "https://" + text) else { return nil }
+    static func baseURL(_ text: String) throws -> String {
+        let invalid: CommandError = CommandError(
+            usage: "\"\(text)\" must be a URL with https, such as https://builds.example.com:7980")
+        guard let address = HTTPAddress(text.contains("://") ? text : "https://" + text) else { throw invalid }
         if address.scheme == "tcp" || !text.contains("://") && address.port == nil {
             return "https://\(address.host):7980"
         }
-        guard address.scheme == "https" else { return nil }
+        guard address.scheme == "https" else { throw invalid }
         let url = address.url.prefix { $0 != "#" && $0 != "?" }
         return String(url.last == "/" ? url.dropLast() : url)
     }
@@ -164,9 +164,7 @@ struct TokenFlags: ParsableArguments {
     func certificate(
         for publicKey: [UInt8], at url: String, trusting authority: String?
     ) async throws -> (text: String, isGuest: Bool) {
-        guard let base = LoginCommand.baseURL(url) else {
-            throw CommandError(usage: "\"\(url)\" must be a URL with https, such as https://builds.example.com:7980")
-        }
+        let base: String = try LoginCommand.baseURL(url)
         let client = HTTPClient()
         defer { client.shutdown() }
         let token = try await findToken(with: client)

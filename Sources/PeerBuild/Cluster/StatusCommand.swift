@@ -16,7 +16,6 @@ struct StatusCommand: AsyncParsableCommand {
     @Option(help: "Format the output") var format = OutputFormat.table
 
     func run() async throws {
-        let (format, watch) = (format, watch)
         try await node.withNode { connection in
             repeat {
                 let report = try await connection.call("status") { try await $0.cluster.status(.init(), options: $1) }

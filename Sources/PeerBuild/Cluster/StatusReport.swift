@@ -104,7 +104,7 @@ extension Peerbuild_V1_StatusResponse {
             .map { [$0.scope, String(format: "%.1fs", $0.cpuSeconds), ByteSize.format($0.bytes), "\($0.cacheHits)"] }
         let header = ["SCOPE", "CPU TIME", "CACHE", "CACHE HITS"]
         let rest = scopes.count > rows.count ? "\n\(scopes.count - rows.count) more scopes; use --format json" : ""
-        return TextTable.format(header, rows, overflowing: [], columns: columns) + rest
+        return TextTable.format(header, rows, columns: columns) + rest
     }
 }
 

@@ -92,20 +92,17 @@ struct ReplayCommand: AsyncParsableCommand {
 
     /// Opens the image: a file or directory with that name if there is one, or else a registry.
     private func store(_ credentials: DockerConfig, _ scratch: ScratchDirectories) async throws -> any ImageStore {
-        var name = options.image
         let layout = "oci-layout://"
-        let isLayout = name.hasPrefix(layout)
-        if isLayout { name.removeFirst(layout.count) }
+        let name: String = String(options.image.trimmingPrefix(layout))
         let status = stat.of(name, followingLinks: true)
         if status?.isDirectory == false { return try LayoutStore(archive: name, into: try scratch.make()) }
-        if status != nil || isLayout {
+        if status != nil || options.image.hasPrefix(layout) {
             let layout = try ImageLayout(name)
             return LayoutStore(directory: layout.directory, root: layout.digest)
         }
-        let registry = "docker-image://"
-        if name.hasPrefix(registry) { name.removeFirst(registry.count) }
+        let text: String = String(name.trimmingPrefix("docker-image://"))
         let reference: Reference
-        do { reference = try Reference(parsing: name) } catch { throw CommandError(usage: "\(error)") }
+        do { reference = try Reference(parsing: text) } catch { throw CommandError(usage: "\(error)") }
         let hosts: [String: RegistryHostConfiguration] =
             try options.config.map(ConfigurationFile.read)?.registries ?? [:]
         let client = RegistryClient(
