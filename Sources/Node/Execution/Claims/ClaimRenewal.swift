@@ -57,10 +57,7 @@ struct ClaimRenewal: Sendable {
                 case .work(let outcome): result = result ?? outcome
                 case .claims(let claims, let record):
                     held = claims
-                    if let record {
-                        result =
-                            result ?? .success(.finished(record, merged: true, moved: TransferredBytes(), seconds: 0))
-                    }
+                    if let record { result = result ?? .success(.merged(record)) }
                 }
                 guard let result else { continue }
                 group.cancelAll()

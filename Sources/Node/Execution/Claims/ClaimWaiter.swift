@@ -24,12 +24,6 @@ final class ClaimWaiter: Sendable {
 
     private var dialer: any PeerDialer { executor.dialer }
 
-    private enum Event: Sendable {
-        case response(ClaimResponse)
-        case outputEnded
-        case timedOut
-    }
-
     init(_ executor: Executor, for execution: StepRun, _ observer: StepRequest.Observer) {
         self.executor = executor
         self.execution = execution
@@ -39,18 +33,17 @@ final class ClaimWaiter: Sendable {
 
     func acquire(rejecting: PeerID?) async throws -> ClaimResponse {
         let (holders, holderUpdates) = AsyncStream.makeStream(of: PeerID.self, bufferingPolicy: .bufferingNewest(1))
-        return try await withThrowingTaskGroup(of: Event.self) { group in
+        return try await withThrowingTaskGroup(of: ClaimResponse?.self) { group in
             defer { group.cancelAll() }
             group.addTask { [self] in
                 defer { holderUpdates.finish() }
                 do {
-                    return .response(
-                        try await executor.claims.acquire(
-                            execution.scopedKey, rejecting: rejecting, skipsSilentArbiters: true
-                        ) { holder in
-                            self.currentHolder.withLock { $0 = holder }
-                            holderUpdates.yield(holder)
-                        })
+                    return try await executor.claims.acquire(
+                        execution.scopedKey, rejecting: rejecting, skipsSilentArbiters: true
+                    ) { holder in
+                        self.currentHolder.withLock { $0 = holder }
+                        holderUpdates.yield(holder)
+                    }
                 } catch {
                     if !Task.isCancelled { link.markLost() }
                     throw error
@@ -58,18 +51,18 @@ final class ClaimWaiter: Sendable {
             }
             group.addTask {
                 for await holder in holders { await self.follow(holder) }
-                return .outputEnded
+                return nil
             }
             var response: ClaimResponse?
             while let event = try await group.next() {
-                if case .response(let value) = event {
+                if let value = event {
                     response = value
                     // The holder has lost its claim but may still run the step, whose cache mounts are half written.
                     if case .granted = value { link.markLost() }
                     if case .outcome = value, isStreaming.withLock(\.self) {
                         group.addTask {
                             try await self.dialer.clock.sleep(for: Self.finalOutputTimeout)
-                            return .timedOut
+                            return nil
                         }
                         continue
                     }

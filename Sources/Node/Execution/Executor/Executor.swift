@@ -132,7 +132,7 @@ package struct Executor: Sendable {
             case .confirm(let holder):
                 effect = state.handle(
                     .confirmed(usable(await confirm(execution.scopedKey, at: holder), for: execution)))
-            case .take(let record): return .finished(record, merged: true, moved: TransferredBytes(), seconds: 0)
+            case .take(let record): return .merged(record)
             case .fail(let failure): return .failed(failure)
             case .runUnclaimed: return try await run(execution, observer)
             }
@@ -178,7 +178,7 @@ package struct Executor: Sendable {
             switch try await run.follow(.init(execution, observer)) {
             case .finished(let record, _, _, _) where usable(record, for: execution) != nil:
                 jobs.start { await claim.finish(.record(record)) }
-                return .finished(record, merged: true, moved: TransferredBytes(), seconds: 0)
+                return .merged(record)
             case .failed(let failure) where failure.exitCode != nil && failure.cause == .work:
                 // The step would fail again, and its output has already been streamed.
                 jobs.start { await claim.finish(.failed(failure)) }
@@ -204,7 +204,7 @@ package struct Executor: Sendable {
             guard let known = usable(records.local(execution.scopedKey), for: execution) else {
                 return try await run(execution, shared.observer)
             }
-            return .finished(known, merged: true, moved: TransferredBytes(), seconds: 0)
+            return .merged(known)
         }
         let outcome: ClaimOutcome? =
             switch result {

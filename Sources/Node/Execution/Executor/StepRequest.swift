@@ -145,6 +145,10 @@ package struct StepRequest: Sendable {
         /// The step did not start, because its cache mounts lack the writes of earlier steps.
         case blocked(CacheMountError)
 
+        static func merged(_ record: FoundRecord) -> Outcome {
+            .finished(record, merged: true, moved: TransferredBytes(), seconds: 0)
+        }
+
         /// The snapshots that the coordinator may fetch: results, or the mounts of a failed step.
         var trees: [LayerChain] {
             switch self {
