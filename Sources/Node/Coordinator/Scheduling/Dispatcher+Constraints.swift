@@ -51,7 +51,7 @@ extension Dispatcher {
             return withBuildLabels(own)
         }
         // The coordinator has resolved a repository's ref, so it is known to reach the remote.
-        if SourceIdentification.repository(of: work.vertex) != nil { return [coordinatorOnly] }
+        if work.vertex.source?.isGit == true { return [coordinatorOnly] }
         // Other operations run no program. They only prefer the nodes where the steps that follow them can run.
         let preferred = withBuildLabels(own)
         own.platform = nil

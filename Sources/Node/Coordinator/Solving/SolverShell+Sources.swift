@@ -23,7 +23,7 @@ extension SolverShell {
         do {
             let reader = SourceClients(
                 owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
-                sessions: sessions(of: id), held: held, scope: client.identity.scope, isDryRun: dryRun != nil,
+                sessions: sessions(of: id), held: held, isDryRun: dryRun != nil,
                 ignoresCache: client.ignoresCache || vertex.metadata.ignoreCache || solver.hasUncachedConsumer(id),
                 canFailOver: client.traits.hasOtherNodes || client.traits.hasFailedOver)
             let charge = try await dispatcher.executor.shares.share(of: .sources, for: client.identity)

@@ -233,7 +233,7 @@ struct SourceIdentification: SourceResolver {
             return await layouts.hasSupplied(digest, platform: platform, attributes: attributes, in: blobs)
         }
         found.remoteSources = [content]
-        if let record = records.local(key.scoped(reader.scope)) {
+        if let record = records.local(key.scoped(scope)) {
             for case let chain? in record.result.outputs {
                 await metadata.layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
             }
@@ -251,7 +251,7 @@ struct SourceIdentification: SourceResolver {
         found.result = result
         guard !reader.isDryRun else { return found }
         try await records.add(
-            FoundRecord(canonicalKey: key, result: result, scope: reader.scope), key: key.scoped(reader.scope),
+            FoundRecord(canonicalKey: key, result: result, scope: scope), key: key.scoped(scope),
             aliases: [], cost: 0, name: vertex.name)
         return found
     }
@@ -309,8 +309,7 @@ extension SourceIdentification {
     func authorize(
         _ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress
     ) async throws -> [SourceID] {
-        let sources = graph.vertices.filter { $0.source?.imageName != nil || Self.repository(of: $0) != nil }
-        guard !sources.isEmpty else { return [] }
+        let sources = graph.vertices.filter { $0.source?.imageName != nil || $0.source?.isGit == true }
         let proofs = try await sources.concurrentMap { try await authorize($0, session: session, progress: progress) }
         return proofs.flatMap(\.self)
     }
@@ -323,7 +322,7 @@ extension SourceIdentification {
             progress.status(of: vertex.digest, status)
         }
         do {
-            if let source = Self.repository(of: vertex) {
+            if let source = vertex.source, source.isGit {
                 let (request, revision) = try await metadata.revision(of: source, session, report)
                 return try metadata.remoteSources(of: revision, request).compactMap(\.proof)
             }
@@ -347,8 +346,6 @@ extension SourceIdentification {
 /// The coordinator resolves the commit, which keys the snapshot in the whole cluster, and fetches it unless another
 /// node has it.
 extension SourceIdentification {
-    static func repository(of vertex: Vertex) -> Pb_SourceOp? { vertex.source.flatMap { $0.isGit ? $0 : nil } }
-
     private func repository(
         _ source: Pb_SourceOp, _ reader: SourceClients, _ progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {
@@ -357,32 +354,28 @@ extension SourceIdentification {
             request,
             context: OperationContext(session: reader.clients, build: metadata.build, progress: progress),
             sessions: reader.sessions)
-        let key = try Self.key(of: found, source)
+        let key = Self.key(of: found, request)
         metadata.repositories.cache(found, as: "\(key.scoped(scope))")
         var identity = SourceIdentity(key: key)
         identity.remoteSources = try metadata.remoteSources(of: found, request)
         return identity
     }
 
-    private static func key(of revision: GitRevision, _ source: Pb_SourceOp) throws -> CacheKey {
-        let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
-        return CacheKeyDerivation.sourceKey(kind: "git", identity: revision.identity(of: request))
+    private static func key(of revision: GitRevision, _ request: GitRequest) -> CacheKey {
+        CacheKeyDerivation.sourceKey(kind: "git", identity: revision.identity(of: request))
     }
 
     /// Returns the object that the ref of a Git source had when it got `key`.
     ///
     /// The ref may have moved since, and the cache record must never hold another commit's files.
     func revision(of vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> GitRevision? {
-        guard let source = Self.repository(of: vertex) else { return nil }
-        var revision = metadata.repositories.cachedRevision(as: "\(key.scoped(scope))")
+        guard let source = vertex.source, source.isGit else { return nil }
+        if let known = metadata.repositories.cachedRevision(as: "\(key.scoped(scope))") { return known }
         let context = OperationContext(session: session, build: metadata.build)
-        if revision == nil, let request = try? GitRequest(identifier: source.identifier, attributes: source.attrs),
-            let found = try? await metadata.repositories.identify(request, context: context),
-            (try? Self.key(of: found, source)) == key
-        {
-            revision = found
-        }
-        return revision
+        guard let request = try? GitRequest(identifier: source.identifier, attributes: source.attrs),
+            let found = try? await metadata.repositories.identify(request, context: context)
+        else { return nil }
+        return Self.key(of: found, request) == key ? found : nil
     }
 }
 
@@ -409,8 +402,6 @@ package struct SourceClients: Sendable {
     var sessions: [any StepSession] = []
     /// Pins the source's snapshot until the solver has it.
     let held: LayerPins
-    /// The scope of the builds that share the source.
-    var scope: CacheScope
     /// Whether the source must get no cache record.
     var isDryRun = false
     /// Whether the build, the source or a step that reads it ignores the cache.
