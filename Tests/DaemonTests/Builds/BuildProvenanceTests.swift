@@ -84,7 +84,7 @@ import Testing
             try await Self.withBuild("b", at: coordinator, cluster.session("s")) { build in
                 let reference = try await build.load(try TestGraph.chain(["echo 1 > /1"]))
                 try await build.evaluate(reference)
-                let result = try await ProvenanceWriter(build: build, node: coordinator.parts).attested(
+                let result = try await ProvenanceWriter(build: build).attested(
                     BuildResult(references: .single(reference)))
                 let definition = try Self.predicate(of: result).buildDefinition
                 let steps = definition.internalParameters.buildConfig?.llbDefinition ?? []
@@ -110,7 +110,7 @@ import Testing
                 try await Self.withBuild(name, at: coordinator, cluster.session("s")) { build in
                     let reference = try await build.load(try TestGraph.chain(["echo 1 > /1", "echo 2 > /2"]))
                     try await build.evaluate(reference)
-                    let result = try await ProvenanceWriter(build: build, node: coordinator.parts).attested(
+                    let result = try await ProvenanceWriter(build: build).attested(
                         BuildResult(references: .single(reference)))
                     let layers = try Self.predicate(of: result).runDetails.metadata.buildkit_metadata.peerbuild_layers
                     #expect(layers?.mapValues(\.count) == ["step0:0": 1, "step1:0": 2, "step2:0": 3], "\(name)")
@@ -127,7 +127,7 @@ import Testing
                     BuildResult(references: .single(try await build.load(try TestGraph.chain(["echo 1 > /1"]))))
                 }
                 try await build.evaluateAll(result)
-                let attested = try await ProvenanceWriter(build: build, node: cluster.nodes[0].parts).attested(result)
+                let attested = try await ProvenanceWriter(build: build).attested(result)
                 let request = try Self.predicate(of: attested).buildDefinition.externalParameters.request
                 #expect(request.frontend == "gateway.v0")
                 #expect(request.args == arguments)
@@ -157,7 +157,7 @@ import Testing
                 let reference = try await build.load(try TestGraph.chain(["echo 1 > /1"]))
                 try await build.evaluate(reference)
                 let result = BuildResult(references: .single(reference))
-                var writer = ProvenanceWriter(build: build, node: cluster.nodes[0].parts)
+                var writer = ProvenanceWriter(build: build)
                 let attestation = try await writer.attested(result).attestations["\(Platform.host)"]?.first
                 guard case .bytes(let whole)? = attestation?.contents else { throw BuildError("no text") }
                 writer.bytesMax = whole.count - 100
@@ -188,7 +188,7 @@ import Testing
                     let result = try await user.runFrontend(
                         "dockerfile.v0", attributes: ["context:linked": "input:made"], inputs: ["made": input])
                     try await user.evaluateAll(result)
-                    let attested = try await ProvenanceWriter(build: user, node: node.parts).attested(result)
+                    let attested = try await ProvenanceWriter(build: user).attested(result)
                     let request = try Self.predicate(of: attested).buildDefinition.externalParameters.request
                     #expect(request.frontend == "dockerfile.v0")
                     #expect(request.args == ["context:linked": "input:made"])

@@ -19,7 +19,6 @@ struct StatementReader: Sendable {
     private static let provenance = "https://slsa.dev/provenance/"
 
     let build: Build
-    let blobs: ContentStore
 
     /// Returns the trees with their statements.
     func add(_ result: BuildResult, to trees: [Build.Tree]) async throws -> [Build.Tree] {
@@ -111,7 +110,8 @@ struct StatementReader: Sendable {
         return StatementDraft(
             name: name, predicateType: attestation.predicateType,
             predicate: Descriptor(
-                mediaType: "application/json", digest: try blobs.put(predicate), size: Int64(predicate.count)),
+                mediaType: "application/json", digest: try build.node.blobs.put(predicate), size: Int64(predicate.count)
+            ),
             subjects: attestation.subjects, isInlineOnly: attestation.isInlineOnly,
             isCoreSBOM: core != nil && name.prefix { $0 != "." } == core ?? "")
     }

@@ -262,7 +262,7 @@ final class Build: BuildHandle {
         guard request.listing.isListed, provenance.withLock({ $0 == nil }),
             let write = try? await withTimeout(
                 Self.recordTimeout, orThrow: CancellationError(),
-                { try await ProvenanceWriter(build: self, node: self.node).recorded(of: result) })
+                { try await ProvenanceWriter(build: self).recorded(of: result) })
         else { return }
         let written = Promise<[String: RecordedStatement]>()
         provenance.withLock { $0 = written }
@@ -313,10 +313,10 @@ final class Build: BuildHandle {
         debugSnapshots.close()
         do {
             guard !request.isDryRun else { throw DryRunRefusal() }
-            let response = try await untilStopped { [node] in
+            let response = try await untilStopped {
                 let caches = try RemoteCacheExports(build: self)
                 let scanned = try await SBOMScan(build: self).added(to: result, attributes: self.request.attributes)
-                let response = try await Export(build: self, node: node, caches: caches).run(scanned)
+                let response = try await Export(build: self, caches: caches).run(scanned)
                 await self.noteRuns(of: scanned)
                 async let recorded: Void = self.startHistoryProvenance(of: result)
                 let cached = try await caches.run(result)

@@ -22,8 +22,8 @@ struct Export: Sendable {
     private static let reserveBytes: UInt64 = 64 << 20
 
     let build: Build
-    let node: Coordinator
     let caches: RemoteCacheExports
+    private var node: Coordinator { build.node }
 
     /// Returns the exporter response for the client.
     func run(_ result: BuildResult) async throws -> [String: String] {
@@ -41,7 +41,7 @@ struct Export: Sendable {
         let isLazy = !exporters.contains { readsLayers($0, of: result) }
         var trees = exporters.isEmpty ? [] : try await build.trees(of: result, lazily: isLazy)
         await build.noteRuns(of: result)
-        let result = exporters.isEmpty ? result : try await ProvenanceWriter(build: build, node: node).attested(result)
+        let result = exporters.isEmpty ? result : try await ProvenanceWriter(build: build).attested(result)
         for (index, exporter) in exporters.map({ compatible($0, for: result) }).enumerated() {
             // The previous exporter may have found corrupt data and rebuilt the result.
             if index > 0 { trees = try await build.trees(of: result, lazily: isLazy) }
@@ -99,7 +99,7 @@ struct Export: Sendable {
             return try await build.exporting(trees, of: result) { trees, isAfterCorruption in
                 if isAfterCorruption { progress(.done("replacing corrupt data")) }
                 let result = exporter.makesImage ? try await caches.inlining(result, of: trees) : result
-                let trees = try await StatementReader(build: build, blobs: node.blobs).add(result, to: trees)
+                let trees = try await StatementReader(build: build).add(result, to: trees)
                 var input = ExportInput(
                     items: try Self.items(trees, result), metadata: result.metadata, attributes: attributes,
                     isMultiPlatform: result.isMultiPlatform)

@@ -22,7 +22,7 @@ struct ProvenanceWriter: Sendable {
     private static let concurrentLookupsMax = 32
 
     let build: Build
-    let node: Coordinator
+    private var node: Coordinator { build.node }
     /// The largest provenance of one platform.
     var bytesMax = 32 << 20
     /// Whether the client requested the provenance, and so gets a warning if it falls back to `mode=min`.

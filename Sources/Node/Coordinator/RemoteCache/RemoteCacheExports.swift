@@ -359,14 +359,13 @@ extension RemoteCacheExports {
         let coordinator = node.dialer.selfID
         let backend = destination.target.backend
         let isCoordinatorOnly = backend.isClientDirectory || backend.isOnLoopback && !node.dialer.sharesLoopback
-        let isShared = !isCoordinatorOnly
         let known = Dictionary(layers.map { ($0.layer.id, $0) }) { first, _ in first }
         let shares = UploadAssignment.assign(
             of: layers.map { layer, holders in
                 let isHere = node.snapshots.contains(layer.id)
                 return .init(
                     id: layer.id, bytes: layer.bytes,
-                    holders: isHere || !isShared
+                    holders: isHere || isCoordinatorOnly
                         ? [coordinator]
                         : holders.nodes.filter { $0 != coordinator && node.dialer.mayGetCredentials($0) })
             }, coordinator: coordinator)
