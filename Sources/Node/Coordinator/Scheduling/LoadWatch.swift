@@ -13,16 +13,12 @@ final class LoadWatch: Sendable {
     /// The longest time that a peer waits for a notification.
     static let durationMax = Watchers.durationMax
 
-    private let slots: Slots
-    private let steps: WaitingSteps
+    private let executor: Executor
     private let clock: any NodeClock
-    private let jobs: TaskRegistry
     private let watchers = Mutex(Watchers())
 
     init(executor: Executor, clock: any NodeClock) {
-        slots = executor.slots
-        steps = executor.waiting
-        jobs = executor.jobs
+        self.executor = executor
         self.clock = clock
     }
 
@@ -34,7 +30,7 @@ final class LoadWatch: Sendable {
             return watchers.isEmpty
         }
         if isFirst {
-            jobs.start { [self] in
+            executor.jobs.start { [self] in
                 while (try? await clock.sleep(for: Watchers.interval)) != nil {
                     guard notify(at: clock.elapsed) else { return }
                 }
@@ -47,8 +43,8 @@ final class LoadWatch: Sendable {
 
     /// Notifies the peers that are due; returns whether others remain.
     private func notify(at now: Duration) -> Bool {
-        let (load, isRebalancing) = (steps.load(of: slots), steps.isRebalancing)
-        let free = load.queued > 0 ? 0 : max(0, slots.effectiveCount - load.running)
+        let (load, isRebalancing) = (executor.waiting.load(of: executor.slots), executor.waiting.isRebalancing)
+        let free = load.queued > 0 ? 0 : max(0, executor.slots.effectiveCount - load.running)
         let (due, isEmpty) = watchers.withLock {
             ($0.check(freeSlots: free, isRebalancing: isRebalancing, at: now), $0.isEmpty)
         }

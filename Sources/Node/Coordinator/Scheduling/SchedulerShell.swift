@@ -358,7 +358,7 @@ extension SchedulerShell {
 extension PeerClient {
     /// Requests the peer's offer: its load, and the bytes that it would have to pull.
     func offer(
-        _ query: OfferQuery, at peer: PeerID, within limit: Duration = Self.offerTimeout
+        _ query: OfferQuery, at peer: PeerID, within limit: Duration
     ) async throws -> Peerbuild_Peer_V1_OfferResponse {
         let request = Peerbuild_Peer_V1_OfferRequest.with {
             $0.layers = query.layers.map(PeerMessage.layer)

@@ -61,8 +61,7 @@ package struct ContentDigests: NodeComponent {
         var last: any Error = LayersUnavailable(layer: tree.chain.id, holdersTried: 0)
         for holder in tree.holders.nodes where dialer.isLive(holder) && holder != dialer.selfID {
             do {
-                return try await PeerClient(dialer: dialer).content(
-                    tree.chain, selections, scopePath: DiskWrite.account?.scopePath ?? "", at: holder)
+                return try await digest(tree.chain, selections, at: holder)
             } catch let failure as VertexFailure {
                 // An error of the content, such as a missing path.
                 throw failure
@@ -91,20 +90,16 @@ package struct ContentDigests: NodeComponent {
             throw VertexFailure("\(path): no such file or directory")
         }
     }
-}
 
-extension PeerClient {
     /// Returns the content digest of `selections` in a snapshot that the peer holds.
-    func content(
-        _ chain: LayerChain, _ selections: [ContentSelection], scopePath: String, at peer: PeerID
-    ) async throws -> Digest {
+    private func digest(_ chain: LayerChain, _ selections: [ContentSelection], at peer: PeerID) async throws -> Digest {
         let request = Peerbuild_Peer_V1_ContentRequest.with {
             $0.chain = PeerMessage.chain(chain)
             $0.selections = selections.map(PeerMessage.selection)
-            $0.scope = scopePath
+            $0.scope = DiskWrite.account?.scopePath ?? ""
         }
         let answer: Peerbuild_Peer_V1_ContentResponse = try await dialer.call(
-            .content, at: peer, request, timeout: Self.contentTimeout)
+            .content, at: peer, request, timeout: PeerClient.contentTimeout)
         guard answer.error.isEmpty else { throw VertexFailure(answer.error) }
         return try PeerMessage.digest(answer.digest)
     }
