@@ -117,8 +117,8 @@ extension SolverShell {
         }
         // Not only its inputs: a hit by content has the lineage of another build, which may have had no mark.
         var vertices = Set(Solver.View.lineage(of: id, in: solver).map(\.id))
-        for (build, client) in owners(of: id) {
-            vertices.formUnion(client.access.readVertices.flatMap { lineage(of: $0, for: build) }.map(\.id))
+        for client in owners(of: id) {
+            vertices.formUnion(client.access.readVertices.flatMap { lineage(of: $0, for: client.id) }.map(\.id))
         }
         // What it copies from a saved image into a mount is revoked with that image.
         if !step.operation.cacheMounts.isEmpty {
@@ -126,7 +126,7 @@ extension SolverShell {
         }
         var mark = vertices.reduce(AccessMark()) { $0.union(solver.accessMark(of: $1)) }
         var sources: [RemoteSource] = vertices.flatMap { remoteSources[$0] ?? [] }
-        for (_, client) in owners(of: id) {
+        for client in owners(of: id) {
             mark.formUnion(AccessMark(isSecret: client.access.hasContainer))
             mark.formUnion(client.access.requests.mark)
             for vertex in client.access.readVertices { mark.formUnion(client.access.received[vertex] ?? AccessMark()) }

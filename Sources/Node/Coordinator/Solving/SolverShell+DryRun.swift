@@ -59,7 +59,7 @@ extension SolverShell {
     func checkLoad(_ id: VertexID, _ key: CacheKey) async {
         guard let (scope, isSecret) = solver.access(of: id) else { return }
         var record: FoundRecord?
-        for imports in owners(of: id).flatMap(\.1.imports) where record == nil {
+        for imports in owners(of: id).flatMap(\.imports) where record == nil {
             guard let found = await imports.checkLoad(id) else { continue }
             record = FoundRecord(canonicalKey: key, result: found.result, scope: scope)
             if isSecret { record?.result.lineage.markSecret() }

@@ -61,7 +61,7 @@ extension SolverShell {
 
     /// Applies the invalidation of a vertex that has run, and leaves its publication to the end of its builds.
     func refreshed(_ id: VertexID, _ refresh: Invalidation) async {
-        let builds = owners(of: id).map(\.0)
+        let builds = owners(of: id).map(\.id)
         guard !builds.isEmpty else {
             await records.invalidations.publish([refresh])
             return

@@ -9,7 +9,7 @@ internal import Solver
 extension SolverShell {
     /// Lists the blobs of an image or a remote cache hit; if that fails, the solver loads it and so reports the error.
     func describe(_ id: VertexID, _ key: CacheKey) async {
-        guard var vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
+        guard var vertex = solver.vertex(id), let client = owners(of: id).first else { return }
         var result: VertexResult?
         if vertex.source != nil {
             if let identifier = pinnedIdentifiers[id]?[key] { vertex.operation.source.identifier = identifier }
@@ -17,7 +17,7 @@ extension SolverShell {
             result = chain.map { VertexResult(outputs: [$0], holders: []) }
         }
         let broadcaster = broadcaster(of: id)
-        for imports in owners(of: id).flatMap(\.1.imports) where result == nil {
+        for imports in owners(of: id).flatMap(\.imports) where result == nil {
             guard let found = try? await imports.describe(id, progress: { broadcaster.status($0) }) else { continue }
             result = found.result
             lazyHits[id] = (imports, found.backend)
@@ -39,7 +39,7 @@ extension SolverShell {
     /// Returns a lazy result from a remote cache that none of the vertex's remaining builds imports.
     func orphanedHit(_ id: VertexID) -> (result: VertexResult, backend: String)? {
         guard let hit = lazyHits[id], let result = solver.lazyResult(of: id),
-            !owners(of: id).flatMap(\.1.imports).contains(where: { $0 === hit.imports })
+            !owners(of: id).flatMap(\.imports).contains(where: { $0 === hit.imports })
         else { return nil }
         return (result, hit.backend)
     }
@@ -48,7 +48,7 @@ extension SolverShell {
     func loadOrphanedHit(
         _ id: VertexID, _ progress: @escaping OperationContext.Progress
     ) async -> (result: VertexResult, backend: String)? {
-        guard var hit = orphanedHit(id), let client = owners(of: id).first?.1 else { return nil }
+        guard var hit = orphanedHit(id), let client = owners(of: id).first else { return nil }
         lazyHits[id] = nil
         let resolver = sources.serving(client.identity)
         for case (let output, let lazy?) in hit.result.outputs.enumerated() {

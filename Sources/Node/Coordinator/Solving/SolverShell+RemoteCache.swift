@@ -44,7 +44,7 @@ extension SolverShell {
         // And no claim leads to a result that an ancestor scope has just made, or that a dry run needs.
         let queriesAll =
             dryRun != nil || !scope.isRoot || hasFailedOver(id) || Solver.View.mightSkipSteps(id, in: solver)
-        let lookahead = self.owners(of: id).first?.1.prefetched.lookahead { await self.solver.lookahead(after: id) }
+        let lookahead = self.owners(of: id).first?.prefetched.lookahead { await self.solver.lookahead(after: id) }
         if let record = await records.find(
             key, queriesAll: queriesAll, preferring: solver.assumedRun(of: id), lookahead: lookahead,
             accepts: filter(for: id))
@@ -53,8 +53,8 @@ extension SolverShell {
         }
         // A build without remote caches does not wait until those of another build are read.
         let owners = self.owners(of: id)
-        let mayWait = owners.allSatisfy { !$0.1.imports.isEmpty }
-        let readable = owners.flatMap { build, client in client.imports.map { (build, $0) } }
+        let mayWait = owners.allSatisfy { !$0.imports.isEmpty }
+        let readable = owners.flatMap { client in client.imports.map { (client.id, $0) } }
             .filter { mayWait || $0.1.isRead }
         var isSpeculative = false
         for (_, imports) in readable {
@@ -67,7 +67,7 @@ extension SolverShell {
             }
             guard let offer else { continue }
             let withEstimates = await dispatcher.scheduler.withEstimates(
-                offer, step: solver.vertex(id)?.profileName ?? "", in: owners.first?.1.identity.scope ?? .root)
+                offer, step: solver.vertex(id)?.profileName ?? "", in: owners.first?.identity.scope ?? .root)
             return handle(.remoteCacheHit(id, key: key, withEstimates))
         }
         // The build that found the lazy result has ended, and has taken its remote caches and credentials with it.
@@ -115,7 +115,7 @@ extension SolverShell {
         _ progress: @escaping OperationContext.Progress
     ) async -> Executor.Loaded? {
         guard let (scope, isSecret) = solver.access(of: id) else { return nil }
-        for imports in owners(of: id).flatMap(\.1.imports) {
+        for imports in owners(of: id).flatMap(\.imports) {
             let start = clock.elapsed
             let loaded = await imports.load(id, name: vertex.name, at: dialer.selfID, progress: progress)
             guard !Task.isCancelled else { return nil }

@@ -13,7 +13,7 @@ internal import Transfer
 /// The inputs of cache keys: the identities of sources and the digests of content.
 extension SolverShell {
     func identifySource(_ id: VertexID) async {
-        guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
+        guard let vertex = solver.vertex(id), let client = owners(of: id).first else { return }
         let broadcaster = broadcaster(of: id)
         broadcaster.begin()
         let span = beginSpan("cache request: ", of: id)

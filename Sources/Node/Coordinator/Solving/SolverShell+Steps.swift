@@ -36,13 +36,13 @@ extension SolverShell {
 
     private func dispatch(_ assignment: Assignment, after writers: MountWriters = MountWriters()) async {
         let id = assignment.vertex
-        guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
+        guard let vertex = solver.vertex(id), let client = owners(of: id).first else { return }
         let resolver = sources.serving(client.identity)
         var pinned = vertex
         if let identifier = pinnedIdentifiers[id]?[assignment.key] { pinned.operation.source.identifier = identifier }
         let revision = await resolver.revision(of: vertex, key: assignment.key, session: client.session)
         // No build waits longer because it shares a step: the highest priority and the widest limit apply.
-        let sharers = owners(of: id).map(\.1)
+        let sharers = owners(of: id)
         var build = client.identity
         build.priority = sharers.map(\.identity.priority).max() ?? .normal
         build.expiry = solver.expiry(of: id)
@@ -152,7 +152,7 @@ extension SolverShell {
 /// Failover of builds between coordinators.
 extension SolverShell {
     /// Whether a build that shares the vertex had another coordinator, which may have known of more results.
-    func hasFailedOver(_ id: VertexID) -> Bool { owners(of: id).contains { $0.1.traits.hasFailedOver } }
+    func hasFailedOver(_ id: VertexID) -> Bool { owners(of: id).contains { $0.traits.hasFailedOver } }
 
     /// Lets the work outlive this coordinator.
     ///

@@ -208,11 +208,11 @@ package actor SolverShell: NodeComponent, ResultUser {
     }
 
     private func proxies(of id: VertexID) -> [BuildProxy] {
-        owners(of: id).map(\.1.proxy)
+        owners(of: id).map(\.proxy)
     }
 
     /// In the order in which the builds joined, because a graph from another build's result belongs to that build.
-    func sessions(of id: VertexID) -> [any ClientSession] { owners(of: id).compactMap(\.1.session) }
+    func sessions(of id: VertexID) -> [any ClientSession] { owners(of: id).compactMap(\.session) }
 
     /// Looks up or rebuilds what builds still need from a peer that has crashed or, with `hasLeft`, was stopped.
     package func nodeLost(_ peer: PeerID, hasLeft: Bool) async {
@@ -236,15 +236,13 @@ package actor SolverShell: NodeComponent, ResultUser {
     }
 
     /// The builds that share the vertex, in the order in which they joined.
-    func owners(of id: VertexID) -> [(BuildID, Client)] {
-        solver.builds(of: id).compactMap { build in clients[build].map { (build, $0) } }
-    }
+    func owners(of id: VertexID) -> [Client] { solver.builds(of: id).compactMap { clients[$0] } }
 
     /// Returns the broadcaster of a vertex's progress to its builds.
     func broadcaster(of id: VertexID) -> ProgressBroadcaster {
         if let broadcaster = broadcasters[id] { return broadcaster }
         let broadcaster = ProgressBroadcaster(digest: id.digest, name: solver.vertex(id)?.name ?? "")
-        for (_, client) in owners(of: id) { broadcaster.join(client.progress) }
+        for client in owners(of: id) { broadcaster.join(client.progress) }
         broadcasters[id] = broadcaster
         return broadcaster
     }
@@ -257,7 +255,7 @@ package actor SolverShell: NodeComponent, ResultUser {
             offers[id] = offer
             broadcaster(of: id).updateReport { $0.candidates = offer.candidates }
         case .fellBack(let id, let failure):
-            for (_, client) in owners(of: id) { client.progress.warn(failure, instead: solver.vertex(id)?.name ?? "") }
+            for client in owners(of: id) { client.progress.warn(failure, instead: solver.vertex(id)?.name ?? "") }
         case .load(let id, let key) where dryRun != nil: start(id) { await $0.checkLoad(id, key) }
         case .load(let id, let key): start(id) { await $0.load(id, key) }
         case .describe(let id, let key): start(id) { await $0.describe(id, key) }
@@ -312,7 +310,7 @@ package actor SolverShell: NodeComponent, ResultUser {
 
     private func start(_ id: VertexID, _ work: @escaping @Sendable (isolated SolverShell) async -> Void) {
         dryRun?.jobCount += 1
-        let client = owners(of: id).first?.1
+        let client = owners(of: id).first
         jobs.start(jobName(of: id), for: client?.trace) { [account = client?.diskAccount] in
             await DiskWrite.charging(account) { await self.perform(work) }
         }
@@ -356,7 +354,7 @@ package actor SolverShell: NodeComponent, ResultUser {
     /// Asks the nodes that will read a new result to prefetch it.
     private func announce(_ id: VertexID) {
         for (node, reading) in solver.prefetchTargets(of: id) {
-            let scope = owners(of: id).first?.1.identity.scope ?? .root
+            let scope = owners(of: id).first?.identity.scope ?? .root
             jobs.start { [dispatcher] in await dispatcher.prefetch(reading, in: scope, at: node) }
         }
     }
