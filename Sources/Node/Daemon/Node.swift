@@ -220,8 +220,8 @@ package final class Node: Sendable {
         drains = DrainService(
             cluster: cluster,
             own: NodeDrain(
-                settings, components: listed, tracker: drain, cluster: cluster, builds: builds, executor: executor,
-                counters: counters))
+                name: settings.name, timeout: settings.cluster.drainTimeout, components: listed, tracker: drain,
+                cluster: cluster, builds: builds, executor: executor, counters: counters))
         components = listed + [cache, UsageService(dialer: cluster, disk: disk, cache: cache), drains]
         status.components.fulfil(components)
         server = PeerServer(components, drain: drain, cluster: cluster, spans: settings.process.spans, logger: logger)

@@ -7,6 +7,8 @@ final class DrainTracker: Sendable {
     let admissionGate = AdmissionGate()
     /// The last progress message, for the dashboard.
     let lastProgress = Mutex<String?>(nil)
+    /// Whether the drain before a stop has begun.
+    let isStopping: Atomic<Bool> = Atomic(false)
     private let calls = Mutex(0)
 
     /// The number of steps and exports that this node runs for other nodes.

@@ -12,7 +12,7 @@ internal import Synchronization
 /// Cordons, drains and uncordons this node.
 ///
 /// `DrainState` decides the steps of a drain.
-final class NodeDrain: Sendable {
+struct NodeDrain: Sendable {
     typealias Listener = @Sendable (DrainProgress) async throws -> Void
 
     /// The interval at which the node's work is checked.
@@ -22,36 +22,21 @@ final class NodeDrain: Sendable {
     /// The interval between progress messages, which lets a listener tell a slow drain from a lost node.
     private static let progressInterval = Duration.seconds(1)
 
-    private let name: String
+    let name: String
     /// The default timeout of a drain.
-    private let timeout: Duration
-    private let components: [any NodeComponent]
-    private let tracker: DrainTracker
-    private let cluster: ClusterShell
-    private let builds: BuildController
-    private let executor: Executor
-    private let counters: RuntimeCounters
-    private let isStopping = Atomic(false)
+    let timeout: Duration
+    let components: [any NodeComponent]
+    let tracker: DrainTracker
+    let cluster: ClusterShell
+    let builds: BuildController
+    let executor: Executor
+    let counters: RuntimeCounters
 
     private var admissionGate: AdmissionGate { tracker.admissionGate }
 
-    init(
-        _ settings: NodeConfiguration, components: [any NodeComponent], tracker: DrainTracker, cluster: ClusterShell,
-        builds: BuildController, executor: Executor, counters: RuntimeCounters
-    ) {
-        name = settings.name
-        timeout = settings.cluster.drainTimeout
-        self.components = components
-        self.tracker = tracker
-        self.cluster = cluster
-        self.builds = builds
-        self.executor = executor
-        self.counters = counters
-    }
-
     /// Cordons the node, or returns it to service, which also ends a drain.
     func setCordoned(_ isCordoned: Bool) async throws(DrainError) {
-        guard isCordoned || !isStopping.load(ordering: .acquiring) else {
+        guard isCordoned || !tracker.isStopping.load(ordering: .acquiring) else {
             throw DrainError("node \(name) is stopping; it returns to service when it is restarted")
         }
         if !isCordoned { admissionGate.refusal = nil }
@@ -66,9 +51,9 @@ final class NodeDrain: Sendable {
     ///
     /// - Throws: `DrainError` if it is uncordoned, `CancellationError`, or the error of `onProgress`.
     func run(within timeout: Duration?, beforeStop: Bool = false, onProgress: Listener) async throws {
-        if beforeStop { isStopping.store(true, ordering: .releasing) }
+        if beforeStop { tracker.isStopping.store(true, ordering: .releasing) }
         admissionGate.refusal =
-            isStopping.load(ordering: .acquiring)
+            tracker.isStopping.load(ordering: .acquiring)
             ? "node \(name) is stopping and accepts no new builds; use another node of its cluster"
             : "node \(name) is drained and accepts no new builds; use another node of its cluster, or `peerbuild uncordon \(name)`"
         await cluster.setDraining(true)
