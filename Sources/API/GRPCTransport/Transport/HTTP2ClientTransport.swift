@@ -6,13 +6,10 @@ package final class HTTP2ClientTransport: ClientTransport {
 
     package let retryThrottle: RetryThrottle? = nil
 
-    private enum Source {
-        case socket(Socket, TLSContext?)
-        case tunnel
-    }
-
     private let connection: HTTP2Connection
-    private let source: Source
+    /// Nil for a tunnel.
+    private let socket: Socket?
+    private let tls: TLSContext?
     private let authority: String
 
     /// Uses a connected socket.
@@ -22,14 +19,16 @@ package final class HTTP2ClientTransport: ClientTransport {
         _ socket: Socket, tls: TLSContext?, authority: String, limits: HTTP2Limits = HTTP2Limits()
     ) {
         connection = HTTP2Connection(.client, limits: limits)
-        source = .socket(socket, tls)
+        self.socket = socket
+        self.tls = tls
         self.authority = authority
     }
 
     /// Uses a tunnel, whose bytes the caller relays.
     package init(_ tunnel: HTTP2Tunnel) {
         connection = tunnel.connection
-        source = .tunnel
+        socket = nil
+        tls = nil
         authority = "localhost"
     }
 
@@ -37,7 +36,7 @@ package final class HTTP2ClientTransport: ClientTransport {
     ///
     /// If it breaks, its calls fail with the cause. A transport over a tunnel does not need this.
     package func connect() async throws {
-        guard case .socket(let socket, let tls) = source else { return await connection.waitUntilClosed() }
+        guard let socket else { return await connection.waitUntilClosed() }
         defer { socket.close() }
         guard let tls else { return await connection.run(over: socket) }
         let channel = TLSChannel(socket, tls, name: authority)
@@ -84,13 +83,9 @@ package final class HTTP2ClientTransport: ClientTransport {
 
     private func requestWriter(_ state: CallState, _ method: MethodDescriptor) -> RequestWriter {
         RequestWriter(
-            connection: connection, state: state, method: method, scheme: isSecure ? "https" : "http",
+            connection: connection, state: state, method: method, scheme: tls == nil ? "http" : "https",
             authority: authority)
     }
 
     package func config(forMethod descriptor: MethodDescriptor) -> MethodConfig? { nil }
-
-    private var isSecure: Bool {
-        if case .socket(_, _?) = source { true } else { false }
-    }
 }

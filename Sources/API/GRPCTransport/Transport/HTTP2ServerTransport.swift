@@ -15,7 +15,7 @@ package final class HTTP2ServerTransport: ServerTransport {
     package typealias Bytes = [UInt8]
 
     private enum Source {
-        case listener(Socket, TLSProvider?)
+        case listener(Socket, SocketPoller, TLSProvider?)
         case tunnel(HTTP2Tunnel)
     }
 
@@ -37,7 +37,6 @@ package final class HTTP2ServerTransport: ServerTransport {
     private static let acceptBackoff = Duration.milliseconds(100)
 
     private let source: Source
-    private let poller: SocketPoller?
     private let limits: HTTP2Limits
     private let lifetime: Lifetime?
     private let screening: Screening?
@@ -68,8 +67,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         accounts: @escaping Accounts = { _ in (.root, .unlimited) }, observer: @escaping Observer = { _, _, _ in }
     ) throws(SocketError) {
         let poller = try SocketPoller()
-        self.poller = poller
-        source = .listener(try Socket(descriptor, on: poller, isShared: isShared), tls)
+        source = .listener(try Socket(descriptor, on: poller, isShared: isShared), poller, tls)
         self.limits = limits
         self.lifetime = lifetime
         self.screening = screening
@@ -81,7 +79,6 @@ package final class HTTP2ServerTransport: ServerTransport {
     /// Serves the one client at the other end of a tunnel.
     package init(_ tunnel: HTTP2Tunnel) {
         source = .tunnel(tunnel)
-        poller = nil
         limits = tunnel.connection.limits
         lifetime = nil
         screening = nil
@@ -98,11 +95,11 @@ package final class HTTP2ServerTransport: ServerTransport {
             guard add(tunnel.connection) else { return }
             await serve(tunnel.connection, peer: "tunnel", streamHandler)
             remove(tunnel.connection)
-        case .listener(let socket, let tls):
+        case .listener(let socket, let poller, let tls):
             defer { socket.close() }
             try await withThrowingDiscardingTaskGroup { group in
                 while let descriptor = try await accept(socket) {
-                    guard let poller, let client = try? Socket(descriptor, on: poller) else { continue }
+                    guard let client = try? Socket(descriptor, on: poller) else { continue }
                     let entry = table.add(client)
                     group.addTask { await self.serve(client, entry, tls, streamHandler) }
                     // An evicted connection keeps its descriptor until its task has ended.
@@ -117,7 +114,7 @@ package final class HTTP2ServerTransport: ServerTransport {
             state.isStopping = true
             return Array(state.connections.values)
         }
-        if case .listener(let socket, let tls) = source {
+        if case .listener(let socket, _, let tls) = source {
             socket.close()
             // Connections that are still in their handshake cannot be sent a GOAWAY.
             while tls != nil, table.evictPending() != nil {}
