@@ -10,9 +10,7 @@ internal import Synchronization
 /// Serves a node's clients: BuildKit's Control, LLBBridge and session tunnel, gRPC health and `peerbuild.v1.Cluster`.
 package final class APIServer: Sendable {
     /// The largest message in either direction, as in BuildKit.
-    package static let messageBytesMax = 16 << 20
-    /// The flow-control window of a connection and of each stream; with 64 KiB, round trips limit a context upload.
-    static let windowBytes = 4 << 20
+    package static let messageBytesMax: Int = limits.messageBytesMax
 
     /// The timeout for TCP connections without a call.
     ///
@@ -23,12 +21,7 @@ package final class APIServer: Sendable {
     private static let revocationGracePeriod = Duration.seconds(3)
 
     /// The limits of every connection that serves the gateway API.
-    static let limits = {
-        var limits = HTTP2Limits()
-        limits.messageBytesMax = messageBytesMax
-        limits.windowBytes = windowBytes
-        return limits
-    }()
+    static let limits: HTTP2Limits = HTTP2Limits()
 
     /// The listening addresses, with their actual ports.
     package let addresses: [APIAddress]

@@ -4,7 +4,7 @@ package import Admission
 ///
 /// They protect against malicious peers without hindering normal ones.
 package struct HTTP2Limits: Sendable {
-    /// The flow-control window of each stream and of the connection.
+    /// The flow-control window of each stream and of the connection; with 64 KiB, round trips limit a context upload.
     package var windowBytes = 4 << 20
     /// The maximum size of a received message, the same as in BuildKit.
     package var messageBytesMax = 16 << 20
