@@ -174,7 +174,7 @@ extension ControlService {
         wanted.compatibility = try CompatibilityVersion(requested: request.compatibilityVersion)
         let handle = try await backend.beginBuild(wanted)
         listing.whenListed { [wanted, frontend = request.frontend] in
-            build.record(HistoryRecording.begin(wanted, frontend: frontend, handle, in: history, logger: logger))
+            build.record(HistoryRecording(wanted, frontend: frontend, handle, in: history, logger: logger))
         }
         build.begin(handle)
         do {

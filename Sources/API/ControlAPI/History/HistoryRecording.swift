@@ -41,21 +41,9 @@ final class HistoryRecording: Sendable {
     private let result = Mutex<BuildResult?>(nil)
 
     /// Adds the running build to the history.
-    static func begin(
+    init(
         _ request: BuildRequest, frontend: String, _ build: any BuildHandle, in history: any BuildHistory,
         logger: Logger
-    ) -> HistoryRecording {
-        let recording = HistoryRecording(request, frontend, build, history, logger)
-        var entry = HistoryEntry(reference: request.reference, created: recording.created)
-        entry.scope = recording.scope
-        entry.document = (try? HistoryRecord.document(recording.started)) ?? []
-        history.begin(entry)
-        return recording
-    }
-
-    private init(
-        _ request: BuildRequest, _ frontend: String, _ build: any BuildHandle, _ history: any BuildHistory,
-        _ logger: Logger
     ) {
         self.build = build
         self.history = history
@@ -82,6 +70,10 @@ final class HistoryRecording: Sendable {
             }
             $0.createdAt = StatusMessage.timestamp(created - earlierNanoseconds)
         }
+        var entry = HistoryEntry(reference: request.reference, created: created)
+        entry.scope = scope
+        entry.document = (try? HistoryRecord.document(started)) ?? []
+        history.begin(entry)
     }
 
     /// Stores the result of the frontend or client.
