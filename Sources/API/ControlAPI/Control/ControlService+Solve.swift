@@ -150,7 +150,10 @@ extension ControlService {
         identity.scope = build.cacheScope
         identity.client = caller.verifiedName
         var wanted = BuildRequest(identity)
-        if !request.session.isEmpty { wanted.session = try await sessions.session(request.session, of: caller, viewer) }
+        if !request.session.isEmpty {
+            let id: String = request.session
+            wanted.session = try await sessions.open(id, of: caller, viewer) ?? MissingSession(id: id)
+        }
         wanted.findSession = { [sessions] id in try await sessions.open(id, of: caller, viewer) }
         wanted.frontend = FrontendName.resolved(request.frontend, attributes: request.frontendAttrs)
         wanted.attributes = request.frontendAttrs

@@ -111,7 +111,9 @@ extension ControlService {
                 let build = try await build(reference, session: session, for: viewer, orReplayTo: writer)
                 // A build that never started has no events.
                 guard let handle = try? await build?.handle else { return }
-                try await StatusStream.write(handle.events(), to: writer)
+                try await StatusStream.write(handle.events()) { batch in
+                    for message in StatusBatch.messages(of: batch) { try await writer.write(message) }
+                }
             }
             return [:]
         }

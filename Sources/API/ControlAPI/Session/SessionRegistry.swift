@@ -29,13 +29,6 @@ final class SessionRegistry: Sendable {
         "\(id.utf8.count):\(id)\(client.owner)"
     }
 
-    /// Waits for the session with an id.
-    ///
-    /// If it does not open in time, returns a `MissingSession`.
-    func session(_ id: String, of client: ClientIdentity, _ viewer: BuildViewer) async throws -> any ClientSession {
-        try await open(id, of: client, viewer) ?? MissingSession(id: id)
-    }
-
     /// Waits for the session with an id; nil if it does not open in time.
     ///
     /// If only another client has that id, the denial is audited.

@@ -1,5 +1,4 @@
 internal import FoundationEssentials
-internal import GRPCCore
 internal import Interfaces
 internal import OCI
 internal import Protos
@@ -11,14 +10,6 @@ enum StatusStream {
     private static let waitingMax = 1024
     /// The time for a batch to fill; clients redraw about ten times per second.
     private static let batchInterval = Duration.milliseconds(20)
-
-    static func write(
-        _ events: AsyncStream<BuildEvent>, to writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
-    ) async throws {
-        try await write(events) { batch in
-            for message in StatusBatch.messages(of: batch) { try await writer.write(message) }
-        }
-    }
 
     /// Passes the events to `send` in batches, and finally cancels the vertices that have not completed.
     static func write(_ events: AsyncStream<BuildEvent>, send: ([BuildEvent]) async throws -> Void) async throws {
