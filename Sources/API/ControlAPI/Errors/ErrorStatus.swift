@@ -101,11 +101,7 @@ enum ErrorStatus {
         // Clients nest them: the first one here is the innermost, which they show first.
         for source in error.sources.reversed() { status.details.append(sourceDetail(source)) }
         if let step = error.step.flatMap(FailedStepDetail.json) {
-            status.details.append(
-                .with {
-                    $0.typeURL = solveType
-                    $0.value = step
-                })
+            status.details.append(Google_Protobuf_Any(typeURL: solveType, value: step))
         }
         return status
     }
@@ -121,11 +117,8 @@ enum ErrorStatus {
     private static func detail(_ type: String, _ fields: JSONValue.Fields) -> Google_Protobuf_Any {
         let encoder = JSONEncoder()
         encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
-        return .with {
-            $0.typeURL = type
-            // Cannot fail for the detail types in this file.
-            $0.value = (try? encoder.encode(JSONValue(fields))) ?? Data("{}".utf8)
-        }
+        // Cannot fail for the detail types in this file.
+        return Google_Protobuf_Any(typeURL: type, value: (try? encoder.encode(JSONValue(fields))) ?? Data("{}".utf8))
     }
 
     private static func sourceDetail(_ source: BuildError.SourceLocation) -> Google_Protobuf_Any {
@@ -227,5 +220,13 @@ enum SourceExcerpt {
             if number >= first - context { excerpt.append(line.prefix(lineBytesMax)) }
         }
         return excerpt
+    }
+}
+
+extension Google_Protobuf_Any {
+    init(typeURL: String, value: Data) {
+        self.init()
+        self.typeURL = typeURL
+        self.value = value
     }
 }

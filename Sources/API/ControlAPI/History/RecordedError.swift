@@ -26,11 +26,7 @@ enum RecordedError {
         let command: [String] = ["peerbuild"]
         let trace: JSONValue = JSONValue(["frames": frames, "cmdline": command])
         guard !frames.isEmpty, let stack = try? JSONEncoder().encode(trace) else { return status }
-        status.details.append(
-            .with {
-                $0.typeURL = stackType
-                $0.value = stack
-            })
+        status.details.append(Google_Protobuf_Any(typeURL: stackType, value: stack))
         return status
     }
 
@@ -45,9 +41,6 @@ enum RecordedError {
         guard texts.contains(where: { URLCredentials.masked(in: $0) != $0 }) else { return detail }
         let kept: JSONValue = .object(info.members.filter { $0.name != "definition" })
         let members: JSONValue = .object(source.members.map { $0.name == "info" ? .init($0.name, kept) : $0 })
-        return .with {
-            $0.typeURL = detail.typeURL
-            $0.value = Data(members.text.utf8)
-        }
+        return Google_Protobuf_Any(typeURL: detail.typeURL, value: Data(members.text.utf8))
     }
 }
