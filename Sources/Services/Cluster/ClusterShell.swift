@@ -115,7 +115,7 @@ package actor ClusterShell: ClusterMembership {
     /// The number of events that were dropped because the queue was full.
     package private(set) var eventsDropped: UInt64 = 0
     /// The number of wall-clock jumps since the start.
-    package var clockJumps: UInt64 { shell.assumeIsolated { $0.clockJumps } }
+    package private(set) var clockJumps: UInt64 = 0
     /// The current warnings for the operator.
     package var warnings: [String] {
         let flags = state.own.load.flags
@@ -153,7 +153,7 @@ package actor ClusterShell: ClusterMembership {
         return (hasRelinquishedIdentity ? [state.own] : state.members(leftWithin: Self.leftMemberTTL, at: now), now)
     }
 
-    private var state: Membership { shell.assumeIsolated { $0.state } }
+    private var state: Membership { shell.assumeIsolated { $0.membership } }
 
     private func receive(_ output: MembershipShell.Output) {
         switch output {
@@ -161,7 +161,9 @@ package actor ClusterShell: ClusterMembership {
         case .event(let event): enqueue(event)
         case .notice(let notice): log(notice)
         case .persist(let members): snapshotFile.save(members)
-        case .clockJumped(let step): logClockJump(step)
+        case .clockJumped(let step):
+            clockJumps += 1
+            logClockJump(step)
         }
     }
 

@@ -16,7 +16,6 @@ struct ClockJumpDetector: Sendable {
         var jump: Duration?
     }
 
-    private(set) var jumps: UInt64 = 0
     private var offset: Duration?
     private var readAt: MonotonicInstant?
 
@@ -33,7 +32,6 @@ struct ClockJumpDetector: Sendable {
         guard step >= Self.tolerance || step <= .zero - Self.tolerance else { return nil }
         offset = fresh
         guard step >= Self.jump || step <= .zero - Self.jump else { return Change(offset: fresh) }
-        jumps += 1
         return Change(offset: fresh, jump: step)
     }
 }

@@ -34,7 +34,8 @@ package actor MembershipShell {
     private let lookUpSeeds: @Sendable () async -> [PeerAddress]
     /// Persists and returns a boot ID that is higher than the argument and than all earlier ones.
     private let nextBootID: @Sendable (UInt64) throws -> UInt64
-    private var membership: Membership
+    /// The current state of the protocol.
+    private(set) var membership: Membership
     /// Called on the event loop's thread.
     private let output: @Sendable (Output) -> Void
     /// Fires `woke`; nil before `begin` and after the links have stopped.
@@ -73,12 +74,6 @@ package actor MembershipShell {
 
     /// The protocol's current time.
     package var now: MonotonicInstant { .zero + origin.duration(to: .now) }
-
-    /// The current state of the protocol.
-    package var state: Membership { membership }
-
-    /// The number of wall-clock jumps since the start.
-    package var clockJumps: UInt64 { jumpDetector.jumps }
 
     // MARK: Lifecycle
 
