@@ -97,15 +97,10 @@ package actor ClaimServer: NodeComponent {
                 }
             }
             for await reply in replies {
-                do {
-                    try await stream.send(Self.message(reply))
-                } catch {
-                    break
-                }
+                guard (try? await stream.send(Self.message(reply))) != nil else { break }
             }
             // A claim with an outcome is over. A granted one is ended by the task above, which also ends the replies.
             await stream.finish()
-            await group.waitForAll()
         }
     }
 

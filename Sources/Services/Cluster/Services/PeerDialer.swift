@@ -136,8 +136,7 @@ extension PeerDialer {
     ///
     /// - Throws: `PeerCallError.timedOut` after `timeout`, or the error of the link.
     package func call<Response: Message>(
-        _ service: PeerService, at peer: PeerID, _ request: some Message, timeout: Duration = PeerClient.defaultTimeout,
-        returning: Response.Type = Response.self
+        _ service: PeerService, at peer: PeerID, _ request: some Message, timeout: Duration = PeerClient.defaultTimeout
     ) async throws -> Response {
         try await withStream(service, to: peer, timeout: timeout) { stream in
             try await stream.send(request)
