@@ -97,7 +97,7 @@ extension ClusterMounts: NodeComponent {
         while case let (branch?, changed) = state.withLock({ ($0.table[id], $0.changed) }), branch.holders.isEmpty,
             !branch.isUnused
         {
-            jobs.cancel("snapshot of \(id)")
+            jobs.cancel(Self.snapshotJob(of: id))
             guard try await withTimeout(PeerClient.defaultTimeout, clock: clock, { try await changed.value }) != nil
             else {
                 return false

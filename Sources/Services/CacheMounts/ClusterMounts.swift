@@ -87,7 +87,7 @@ package final class ClusterMounts: Sendable {
         return value
     }
 
-    private static func snapshotJob(of id: BranchID) -> String { "snapshot of \(id)" }
+    static func snapshotJob(of id: BranchID) -> String { "snapshot of \(id)" }
 
     private func perform(_ effect: BranchTable.Effect) {
         switch effect {

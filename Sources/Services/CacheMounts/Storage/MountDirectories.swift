@@ -260,9 +260,8 @@ package final class MountDirectories: MountStorage {
     // MARK: Sources
 
     private func loadSources(of id: BranchID, snapshot layer: Digest?) {
-        var sources: SourceHistory? = stateFile(of: id).readSources()
-        if sources == nil, let layer { sources = snapshots.sources(in: layer) }
-        state.withLock { [sources] in $0.sources[id] = sources }
+        let sources: SourceHistory? = stateFile(of: id).readSources() ?? layer.map { snapshots.sources(in: $0) }
+        state.withLock { $0.sources[id] = sources }
     }
 
     package func admit(_ step: SourceHistory.Entrant, to id: BranchID, isForced: Bool) -> SourceHistory.Conflict? {

@@ -64,8 +64,7 @@ package final class Prefetcher: Sendable {
             state.waiting += missing.prefix(max(0, Self.waitingMax - state.waiting.count)).map {
                 Fetch(selection: $0, account: account)
             }
-            defer { state.isRunning = true }
-            return !state.isRunning
+            return !exchange(&state.isRunning, with: true)
         }
         if isFirst { jobs.start { await self.work() } }
     }
