@@ -33,7 +33,7 @@ import Testing
         let service = GitHubCacheServer()
         let server = try await LoopbackHTTPServer.start { service.answer($0) }
         let key = GitHubCache.configKey("test", branch: "refs/heads/main")
-        #expect(try await GitHubService(options(server.host)).save("\(key)\(Int.max)") { HTTPBody([1]) })
+        #expect(try await GitHubService(options(server.host)).save("\(key)\(Int.max)", HTTPBody([1])))
         _ = try await GitHubCache(options(server.host)).finish(CacheConfig(), blobs: [:])
         #expect(service.stored.last?.key == key + "1")
         try await server.stop()
@@ -56,8 +56,8 @@ import Testing
         var service = GitHubService(try options(http.host))
         service.partBytes = 10
         let bytes = Array("a blob of more than two blocks".utf8)
-        #expect(try await service.save("key") { HTTPBody(bytes + [0]) })
-        #expect(try await !service.save("key") { HTTPBody(bytes) })
+        #expect(try await service.save("key", HTTPBody(bytes + [0])))
+        #expect(try await !service.save("key", HTTPBody(bytes)))
         #expect(server.stored.map(\.bytes) == [bytes + [0]])
         #expect(http.requests.filter { $0.target.contains("comp=block&") }.map(\.body.count) == [10, 10, 10, 1])
         try await http.stop()

@@ -95,11 +95,7 @@ package struct CacheTarget: Sendable, Hashable {
 
     private mutating func readLayout(_ attributes: RemoteCacheAttributes) throws {
         compression = try LayerCompression(attributes: attributes.values)
-        if attributes["force-compression"] == "" {
-            isCompressionForced = true
-        } else {
-            isCompressionForced = try attributes.flag("force-compression") ?? false
-        }
+        isCompressionForced = try attributes["force-compression"] == "" || attributes.flag("force-compression") == true
         layout.usesOCITypes = try attributes.flag("oci-mediatypes") ?? true
         layout.isImageManifest = try attributes.flag("image-manifest") ?? layout.usesOCITypes
         guard layout.usesOCITypes || !layout.isImageManifest else {

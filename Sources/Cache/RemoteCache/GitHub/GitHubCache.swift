@@ -70,7 +70,7 @@ struct GitHubCache: CacheReader, CacheWriter {
         // Open the source first: a key that is reserved without an upload stays reserved.
         let bytes = try await source()
         // If the key is reserved by now, another job is uploading the same blob.
-        _ = try await service.save(Self.key(of: blob)) { bytes }
+        _ = try await service.save(Self.key(of: blob), bytes)
     }
 
     func finish(_ config: CacheConfig, blobs: [Digest: Descriptor]) async throws -> [String: String] {
@@ -82,7 +82,7 @@ struct GitHubCache: CacheReader, CacheWriter {
             if let newest = try await service.entry(key) {
                 number = max(number, Int(Int32(newest.key.dropFirst(key.count)) ?? 0))
             }
-            if try await service.save("\(key)\(number + 1)", { HTTPBody(text) }) { return [:] }
+            if try await service.save("\(key)\(number + 1)", HTTPBody(text)) { return [:] }
             if ContinuousClock.now < deadline {
                 try await Task.sleep(for: Self.writerPollInterval)
             } else {

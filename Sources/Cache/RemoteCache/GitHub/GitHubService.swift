@@ -53,12 +53,11 @@ struct GitHubService: Sendable {
     /// Writes an entry.
     ///
     /// Returns false if the key exists or another job has reserved it.
-    func save(_ key: String, _ source: () async throws -> HTTPBody) async throws -> Bool {
+    func save(_ key: String, _ source: HTTPBody) async throws -> Bool {
         guard let reserved = try await call("CreateCacheEntry", Request(key: key)) else { return false }
         guard reserved.ok == true, let url = reserved.signedUploadUrl else {
             throw refusal("failed to reserve cache", reserved)
         }
-        let source = try await source()
         try await upload(source, to: url)
         let done = try await call("FinalizeCacheEntryUpload", Request(key: key, sizeBytes: source.size))
         guard done?.ok == true else {
