@@ -27,10 +27,7 @@ extension SavedImageTable {
     /// Returns the size of the distinct blobs of a node's images and a further one.
     package func bytes(with image: SavedImage, heldBy node: PeerID, at now: Int64) -> Int64 {
         var usage = Usage(scope: .root, limit: .max)
-        usage.count(image, 1)
-        for entry in entries where entry.isLive(at: now) && entry.image.holders.contains(node) {
-            usage.count(entry.image, 1)
-        }
+        for held in [image] + images(heldBy: node, at: now) { usage.count(held, 1) }
         return usage.bytes
     }
 

@@ -144,10 +144,14 @@ package struct SavedImageTable: Sendable {
         return affected.keys.sorted().flatMap { live(in: $0, at: earlier) }.map(\.image).filter { $0.expires <= now }
     }
 
+    /// Returns the live images that a node holds, with the tags under which they were saved.
+    package func images(heldBy node: PeerID, at now: Int64) -> [SavedImage] {
+        entries.filter { $0.isLive(at: now) && $0.image.holders.contains(node) }.map(\.image)
+    }
+
     /// Returns the blobs that a node must keep.
     package func blobs(heldBy node: PeerID, at now: Int64) -> Set<Digest> {
-        let held = entries.filter { $0.isLive(at: now) && $0.image.holders.contains(node) }
-        return Set(held.lazy.flatMap(\.image.blobs).map(\.digest))
+        Set(images(heldBy: node, at: now).lazy.flatMap(\.blobs).map(\.digest))
     }
 
     /// An entry, and its image with the tag only if it still has it.

@@ -190,10 +190,7 @@ package final class SavedImageService: NodeComponent {
     /// The number of this node's images that no node in service holds.
     package var imagesToHandOver: Int {
         let (inService, now) = (holders.view.inService, UnixTime.seconds)
-        return store.table.entries.count {
-            $0.isLive(at: now) && $0.image.holders.contains(selfID)
-                && !$0.image.holders.contains(where: inService.contains)
-        }
+        return store.table.images(heldBy: selfID, at: now).count { !$0.holders.contains(where: inService.contains) }
     }
 
     package var stateUsage: [StateLimit: Int] {
@@ -230,7 +227,7 @@ extension SavedImageService: BucketSource {
 
     package func addOffers(to round: inout UploadRound) async {
         let now = UnixTime.seconds
-        let images = store.table.entries.filter { $0.isLive(at: now) && $0.image.holders.contains(selfID) }.map(\.image)
+        let images = store.table.images(heldBy: selfID, at: now)
             .filter { [round] in $0.created >= round.since || !isInBucket($0) }
         let view = await round.bucket.lookUp(
             images.flatMap { [$0.bucketKey] + $0.blobs.map { .init(.blob, $0.digest) } })
@@ -392,12 +389,10 @@ extension SavedImageService: SavedImageWriter {
             return try evictions(toSave: images, in: table)
                 + images.map { table.entry(saving: dated($0, in: table), by: selfID, atMilliseconds: time) }
         }
-        var evicted = 0
         for entry in entries {
             let image = entry.image
             guard !entry.isRemoved else {
                 audit("removing", image, method: "save", by: images.first)
-                evicted += 1
                 continue
             }
             let old = previous.first { ($0.scope, $0.repository, $0.tag) == (image.scope, image.repository, image.tag) }
@@ -407,6 +402,7 @@ extension SavedImageService: SavedImageWriter {
         if let image = entries.last?.image, case let kept = image.expires - image.created, kept < ttl(in: image.scope) {
             warnings.append("the cluster has saved too many images, so this one expires after \(kept / 3_600) hours")
         }
+        let evicted: Int = entries.count(where: \.isRemoved)
         if evicted > 0 {
             warnings.append("the quota for saved images is full, so this save has removed \(evicted) older images")
         }
