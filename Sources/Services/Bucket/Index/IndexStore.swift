@@ -183,8 +183,7 @@ final class IndexStore: Sendable {
 
     /// Passes all items to `body`, in parts that are ordered by position.
     func scan(_ index: BucketIndex, _ body: (BucketView) async throws -> Void) async throws {
-        let files = index.itemFiles
-        try await tables.scan(files, by: IndexTable(for: files.values)) { part, _ in try await body(part) }
+        try await tables.scan(index.itemFiles) { part, _ in try await body(part) }
     }
 
     /// Replaces files of the view `index`, from a Unix time, with one that has the items that `select` returns.
@@ -203,7 +202,7 @@ final class IndexStore: Sendable {
             // Every lookup needs these.
             file.items = select(BucketView(files.values.flatMap(\.items).filter { $0.key.kind == .lostPack }))
         } else {
-            try await tables.scan(files, by: IndexTable(for: files.values)) { part, _ in file.items += select(part) }
+            try await tables.scan(files) { part, _ in file.items += select(part) }
         }
         // A table that another node has replaced meanwhile has looked empty.
         if files.values.contains(where: { $0.table != nil }) {

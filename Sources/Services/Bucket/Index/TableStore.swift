@@ -87,12 +87,11 @@ final class TableStore: Sendable {
         }
     }
 
-    /// Passes all items of some files to `body`, in one part for each object of `layout`; bad blocks count as empty.
+    /// Passes all items of some files to `body`, in one part for each object of their table; bad blocks count as empty.
     ///
     /// Only one part is in memory at a time.
-    func scan(
-        _ files: [Name: IndexFile], by layout: IndexTable, _ body: (BucketView, _ object: Int) async throws -> Void
-    ) async throws {
+    func scan(_ files: [Name: IndexFile], _ body: (BucketView, _ object: Int) async throws -> Void) async throws {
+        let layout: IndexTable = IndexTable(for: files.values)
         let recent = Dictionary(grouping: files.values.flatMap(\.items)) {
             layout.object(ofBlock: layout.block(of: $0.key.position))
         }
@@ -118,7 +117,7 @@ final class TableStore: Sendable {
         _ files: [Name: IndexFile], as name: Name, select: @escaping @Sendable (BucketView) -> [BucketItem]
     ) async throws -> IndexTable {
         var (table, positions) = (IndexTable(for: files.values), [UInt64]())
-        try await scan(files, by: table) { [key, layout = table] view, number in
+        try await scan(files) { [key, layout = table] view, number in
             let (items, blocks) = try await BlockingThread.run {
                 let (items, coder) = (select(view), ZstdCoder())
                 let grouped = Dictionary(grouping: items) { layout.block(of: $0.key.position) }
