@@ -258,7 +258,7 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
     package func entries(of references: [String]) async -> [HistoryEntry] {
         var entries: [HistoryEntry] = []
         for start in stride(from: 0, to: references.count, by: HistoryClient.referencesMax) {
-            let some = Array(references[start..<min(references.count, start + HistoryClient.referencesMax)])
+            let some = Array(references[start...].prefix(HistoryClient.referencesMax))
             entries += HistoryMerge.merged(
                 await peers.entries(of: some).map(\.answer) + [some.compactMap(store.entry(of:))])
         }

@@ -64,7 +64,7 @@ package final class HistoryStore: Sendable {
                     bytesMax: HistoryEntry.documentBytesMax * 2, name: path)
                 let entry = try HistoryEntry(decoding: bytes ?? [])
                 let isWhole = entry.blobs.allSatisfy { (try? blobs.size(of: $0.digest)) == $0.size }
-                if isWhole, name == Self.name(of: entry.reference) {
+                if isWhole, path == self.path(of: entry.reference) {
                     entries[entry.reference] = entry
                     continue
                 }
@@ -78,7 +78,7 @@ package final class HistoryStore: Sendable {
     }
 
     /// Hashes the reference, because clients choose it and it must not become a path.
-    private static func name(of reference: String) -> String { Digest.of(reference.utf8).hex }
+    private func path(of reference: String) -> String { "\(directory)/\(Digest.of(reference.utf8).hex)" }
 
     // MARK: Reading
 
@@ -199,7 +199,7 @@ package final class HistoryStore: Sendable {
             }
         }
         guard !expired.isEmpty else { return }
-        for entry in expired { unlink("\(directory)/\(Self.name(of: entry.reference))") }
+        for entry in expired { unlink(path(of: entry.reference)) }
         removeUnwanted(expired)
         notifyReaders()
     }
@@ -224,7 +224,7 @@ package final class HistoryStore: Sendable {
     // MARK: Disk
 
     private func write(_ entry: HistoryEntry) throws(SystemError) {
-        let path = "\(directory)/\(Self.name(of: entry.reference))"
+        let path = self.path(of: entry.reference)
         // The suffix makes the name invalid, so `load` removes such a file after a crash.
         let fresh = path + ".new"
         let file = try FileDescriptor.open(fresh, O_WRONLY | O_CREAT | O_TRUNC, mode: 0o600)
@@ -239,8 +239,7 @@ package final class HistoryStore: Sendable {
 
     /// Syncs a record and its blobs to disk; does nothing for files that are gone.
     package func secure(_ entry: HistoryEntry) {
-        let files =
-            entry.blobs.map { blobs.path(of: $0.digest) } + ["\(directory)/\(Self.name(of: entry.reference))"]
+        let files = entry.blobs.map { blobs.path(of: $0.digest) } + [path(of: entry.reference)]
         for path in files + [blobs.root + "/blobs/sha256", directory] {
             guard let file = try? FileDescriptor.open(path, O_RDONLY) else { continue }
             if fsync(file.number) != 0 {
