@@ -159,7 +159,7 @@ struct BucketCollector: Sendable {
         do {
             try await write()
             // Other nodes may have named some of the packs meanwhile.
-            try await deletePacks(except: Set(client.index.current.packs.keys))
+            try await deletePacks(except: client.index.current.packs)
         } catch let error as BucketError where error.condition == .unwritable {
             // A full bucket takes the new file only after the deletions.
             try await deletePacks(except: [])

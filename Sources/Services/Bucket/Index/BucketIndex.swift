@@ -27,8 +27,8 @@ struct BucketIndex: Sendable {
     /// The items that are not in tables.
     private(set) var recent = BucketView()
     private(set) var tables: [Name: IndexTable] = [:]
-    /// The size of each pack that a recent item names.
-    private(set) var packs: [UInt64: Int64] = [:]
+    /// The packs that recent items name.
+    private(set) var packs: Set<UInt64> = []
     private(set) var lostPacks: Set<UInt64> = []
     /// An item that was used since it entered a table counts twice, but its packs do not.
     private(set) var totals = IndexTable.Totals()
@@ -77,7 +77,7 @@ struct BucketIndex: Sendable {
         guard !onlyGrows || !read.isEmpty else { return }
         if !onlyGrows {
             recent = BucketView()
-            packs = [:]
+            packs = []
             lostPacks = []
         }
         let added = (onlyGrows ? read : files).filter { $0.kind != .removals && isUsable($1) }.flatMap(\.value.items)
@@ -99,7 +99,7 @@ struct BucketIndex: Sendable {
     }
 
     private mutating func notePacks(of item: BucketItem) {
-        for pack in item.packs { packs[pack.id] = pack.bytes }
+        for pack in item.packs { packs.insert(pack.id) }
         var reader = ByteReader(item.value)
         if item.key.kind == .lostPack, let id = try? reader.read(UInt64.self) { lostPacks.insert(id) }
     }
