@@ -44,7 +44,7 @@ package final class SavedImageService: NodeComponent {
     private let cluster: any ClusterMembership
     private let scopes: ScopePolicies
     let store: SavedImageStore
-    private let holders: SavedImageHolders
+    fileprivate let holders: SavedImageHolders
     private let invalidations: Invalidations
     private let bucket: (any CacheBucket)?
     private let blobs: ContentStore
@@ -184,9 +184,6 @@ package final class SavedImageService: NodeComponent {
         ImageHandover(self).unless(drainedTo: bucket) { [holders] in holders.view.inService.isEmpty }
     }
 
-    /// Copies the images that no other node in service holds, for a drain; returns the last failure.
-    package func handOver() async -> String? { await holders.handOver() }
-
     /// The number of this node's images that no node in service holds.
     package var imagesToHandOver: Int {
         let (inService, now) = (holders.view.inService, UnixTime.seconds)
@@ -216,7 +213,7 @@ private actor ImageHandover: DrainReplicator {
 
     init(_ images: SavedImageService) { self.images = images }
 
-    func replicateForDrain() async { lastError = await images.handOver() }
+    func replicateForDrain() async { lastError = await images.holders.handOver() }
 
     var remainder: DrainRemainder { DrainRemainder(images.imagesToHandOver, "saved image", lastError: lastError) }
 }
