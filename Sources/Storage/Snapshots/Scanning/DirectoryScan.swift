@@ -34,9 +34,7 @@ package struct DirectoryScan: Sendable {
         manifest = try layerManifest(entries)
         digests = scanner.digests
         sockets = scanner.sockets
-        var locations = FileLocations()
-        locations.add(manifest, at: path)
-        files = locations
+        files = FileLocations(of: manifest, at: path)
         digests.waitUntilSettled()
     }
 
@@ -55,18 +53,20 @@ package struct DirectoryScan: Sendable {
 
 /// The paths of files outside the store, by content.
 struct FileLocations: Sendable {
-    private var files: [ChunkedContent: (root: String, path: [UInt8])] = [:]
+    private let root: String
+    private var files: [ChunkedContent: [UInt8]] = [:]
 
-    /// Adds the files of the tree at `root`.
-    mutating func add(_ manifest: LayerManifest, at root: String) {
+    /// Lists the files of the tree at `root`.
+    init(of manifest: LayerManifest, at root: String) {
+        self.root = root
         for entry in manifest.entries {
-            if case .file(_, let content) = entry.kind { files[content] = (root, entry.path) }
+            if case .file(_, let content) = entry.kind { files[content] = entry.path }
         }
     }
 
     /// Opens the file that had a content when it was scanned.
     func open(_ content: ChunkedContent, shown: [UInt8]) throws(SnapshotError) -> FileDescriptor {
-        guard let (root, path) = files[content] else { throw .failed("open", display(shown), code: ENOENT) }
+        guard let path = files[content] else { throw .failed("open", display(shown), code: ENOENT) }
         return try FileDescriptor.directory(root).contents(beneath: path, isMount: true)
     }
 }

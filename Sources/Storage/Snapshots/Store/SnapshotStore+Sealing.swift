@@ -87,9 +87,7 @@ extension SnapshotStore {
             try buildLayerManifest(scanner.entries.dropLast()), try StagedLayer(in: self, chargedTo: .node)
         )
         defer { staged.remove() }
-        var sources = FileLocations()
-        sources.add(manifest, at: path)
-        try staged.copyMissing(of: manifest.entries, from: sources) { false }
+        try staged.copyMissing(of: manifest.entries, from: FileLocations(of: manifest, at: path)) { false }
         return try staged.seal(manifest)
     }
 
