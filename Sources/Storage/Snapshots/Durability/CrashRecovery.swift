@@ -18,16 +18,9 @@ struct CrashRecovery {
     /// Unmounts everything and creates the store's directories; returns the number of layers dropped for their format.
     func prepare() throws(SnapshotError) -> Int {
         for mount in try MountTable.mounts(below: root) { try SnapshotError.converting(MountTable.unmount(mount)) }
-        try makeDirectories()
+        let names: [String] = ["layers", "unpacked", "empty", "work", "staging", "removed", "trash", "pulls"]
+        for name in names + FileStore.directories { try makeDirectory(root + "/" + name) }
         return try dropOtherFormats()
-    }
-
-    private func makeDirectories() throws(SnapshotError) {
-        for name in ["layers", "unpacked", "empty", "work", "staging", "removed", "trash", "pulls"]
-            + FileStore.directories
-        {
-            try makeDirectory(root + "/" + name)
-        }
     }
 
     /// Whether a reboot, or the end of a process that was making a layer, may have left files that no layer names.

@@ -17,23 +17,6 @@ package struct FileDigests: Sendable {
             modified = [status.st_mtim.tv_sec, status.st_mtim.tv_nsec]
             changed = [status.st_ctim.tv_sec, status.st_ctim.tv_nsec]
         }
-
-        /// Blocks until no change of a file can get one of these stamps: for one clock tick, or two seconds at most.
-        ///
-        /// File times come from the coarse clock, and a ctime without a fraction may be from a file system that has
-        /// none. A later ctime, after the clock was set back, is not waited for.
-        static func waitUntilSettled(_ stamps: some Sequence<Stamp>) {
-            func now() -> (Int, Int) {
-                var time = timespec()
-                clock_gettime(CLOCK_REALTIME_COARSE, &time)
-                return (time.tv_sec, time.tv_nsec)
-            }
-            let horizon = now().0 + 1
-            let ends = stamps.lazy.map { ($0.changed[0], $0.changed[1] == 0 ? 999_999_999 : $0.changed[1]) }
-            guard let last = ends.filter({ $0.0 <= horizon }).max(by: <) else { return }
-            var interval = timespec(tv_sec: 0, tv_nsec: 500_000)
-            while now() <= last, now().0 >= horizon - 1 { nanosleep(&interval, nil) }
-        }
     }
 
     private var digests: [Stamp: ChunkedContent] = [:]
@@ -45,8 +28,22 @@ package struct FileDigests: Sendable {
     /// Adds the digests of other files.
     package mutating func add(_ others: FileDigests) { digests.merge(others.digests) { own, _ in own } }
 
-    /// Blocks until every change of a file gives it a stamp that is not among these.
-    package func waitUntilSettled() { Stamp.waitUntilSettled(digests.keys) }
+    /// Blocks until no change of a file can get one of these stamps: for one clock tick, or two seconds at most.
+    ///
+    /// File times come from the coarse clock, and a ctime without a fraction may be from a file system that has
+    /// none. A later ctime, after the clock was set back, is not waited for.
+    package func waitUntilSettled() {
+        func now() -> (Int, Int) {
+            var time = timespec()
+            clock_gettime(CLOCK_REALTIME_COARSE, &time)
+            return (time.tv_sec, time.tv_nsec)
+        }
+        let horizon = now().0 + 1
+        let ends = digests.keys.lazy.map { ($0.changed[0], $0.changed[1] == 0 ? 999_999_999 : $0.changed[1]) }
+        guard let last = ends.filter({ $0.0 <= horizon }).max(by: <) else { return }
+        var interval = timespec(tv_sec: 0, tv_nsec: 500_000)
+        while now() <= last, now().0 >= horizon - 1 { nanosleep(&interval, nil) }
+    }
 
     subscript(stamp: Stamp) -> ChunkedContent? {
         get { digests[stamp] }
