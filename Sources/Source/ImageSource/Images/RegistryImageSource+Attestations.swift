@@ -21,7 +21,7 @@ extension RegistryImageSource {
         credentials: any CredentialSource
     ) async throws -> AttestationChain {
         try await Self.wrappingErrors(reference) {
-            let access = access(reference, credentials) { _ in }
+            let access = access(reference, credentials)
             let savedImage = try await openSaved(reference, credentials)
             let root = if let savedImage { savedImage.root } else { try await self.root(mode, access) }
             // Nothing can be attached to a saved image.

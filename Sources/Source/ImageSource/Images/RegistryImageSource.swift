@@ -73,7 +73,7 @@ package final class RegistryImageSource: Sendable {
         let image = try await saved.open(reference, credentials) { [self] base in
             if isAuthorized { return true }
             guard !hasMirrors(base) else { return false }
-            return (try? await root(.pull, access(base, credentials) { _ in })) != nil
+            return (try? await root(.pull, access(base, credentials))) != nil
         }
         guard let image, let pinned = try await credentials.pinned(reference, at: image.root.digest) else {
             return image
@@ -101,7 +101,7 @@ package final class RegistryImageSource: Sendable {
 
     /// Whether the repository has supplied a blob itself, and offers it to a client without any credentials.
     package func isPublic(blob: Digest, of reference: Reference, in scope: CacheScope) async -> Bool {
-        await access(reference, NoCredentials(scope: scope)) { _ in }.blobs.isOffered(blob)
+        await access(reference, NoCredentials(scope: scope)).blobs.isOffered(blob)
     }
 
     /// Verifies that the repository has supplied all blobs of an image, and pulls those that it has not.
@@ -133,21 +133,21 @@ package final class RegistryImageSource: Sendable {
         _ digest: Digest, of reference: Reference, platform: Platform, attributes: ImageAttributes,
         credentials: any CredentialSource
     ) async -> Bool {
-        let access = access(reference, credentials) { _ in }
+        let access = access(reference, credentials)
         guard !access.blobs.isOfficial else { return true }
         let pinned = Reference(host: reference.host, repository: reference.repository, digest: digest)
         if access.repository.hasMirrors, await !isPublic(pinned, in: credentials.scope) { return false }
         guard let image = try? await loader.load(ImageLoader.root(digest), for: platform, from: access.provider),
             let layers = try? image.layers(limit: attributes.layerLimit, of: reference.description)
         else { return false }
-        let anonymous = self.access(reference, NoCredentials(scope: credentials.scope)) { _ in }
+        let anonymous = self.access(reference, NoCredentials(scope: credentials.scope))
         return await anonymous.blobs.hasSupplied(documents: [image.manifest.config.digest], layers: layers)
     }
 
     /// Whether the repository is known to have supplied a config or another document of an image with its digest.
     package func hasSupplied(document: Digest, of reference: Reference, in scope: CacheScope) async -> Bool {
         if hasMirrors(reference), await !isPublic(reference, in: scope) { return false }
-        return await access(reference, NoCredentials(scope: scope)) { _ in }.blobs.hasSupplied(documents: [document])
+        return await access(reference, NoCredentials(scope: scope)).blobs.hasSupplied(documents: [document])
     }
 
     /// Fetches one blob of a repository into the content store, with the session's credentials.
@@ -238,7 +238,7 @@ package final class RegistryImageSource: Sendable {
         of reference: Reference, platform: Platform, attributes: ImageAttributes, credentials: any CredentialSource
     ) async throws -> LayerChain? {
         guard let digest = reference.digest, !saved.isOwn(host: reference.host) else { return nil }
-        let provider = access(reference, credentials) { _ in }.provider
+        let provider = access(reference, credentials).provider
         let layers = try await loader.load(ImageLoader.root(digest), for: platform, from: provider)
             .layers(limit: attributes.layerLimit, of: provider.name)
         return loader.missing(layers).isEmpty ? nil : try loader.lazyLayers(layers, from: provider)
@@ -246,11 +246,9 @@ package final class RegistryImageSource: Sendable {
 
     /// Returns a client's access to the repository that a blob came from; nil if it came from none.
     package func access(toOriginOf blob: Descriptor, credentials: any CredentialSource) -> BlobAccess? {
-        BlobOrigin.all(of: blob).first.map { origin in
-            access(Reference(host: origin.host, repository: origin.repository, digest: blob.digest), credentials) { _ in
-            }
-            .blobs
-        }
+        guard let origin = BlobOrigin.all(of: blob).first else { return nil }
+        let reference: Reference = Reference(host: origin.host, repository: origin.repository, digest: blob.digest)
+        return access(reference, credentials).blobs
     }
 
     /// A repository and its blobs, accessed with one client's credentials.
@@ -272,7 +270,8 @@ package final class RegistryImageSource: Sendable {
     }
 
     func access(
-        _ reference: Reference, _ credentials: any CredentialSource, _ progress: @escaping OperationContext.Progress
+        _ reference: Reference, _ credentials: any CredentialSource,
+        _ progress: @escaping OperationContext.Progress = { _ in }
     ) -> Access {
         let isAnonymous = credentials is NoCredentials
         let credentials = RecordingCredentials(credentials)
