@@ -36,7 +36,8 @@ import Testing
     @Test func `delimiters are found beside combining marks, and git sees only the last @`() throws {
         #expect(try GitRemote("http://\u{301}@h/a").shownURL == "http://h/a")
         #expect(try GitRemote("https://a@b:c@h/a").url == "https://a%40b:c@h/a")
-        #expect(GitRequest.cleaned("../\u{301}a").unicodeScalars.elementsEqual("\u{301}a".unicodeScalars))
+        let request: GitRequest = try GitRequest(identifier: "git://h/a#main:../\u{301}a", attributes: [:])
+        #expect(request.directory.unicodeScalars.elementsEqual("\u{301}a".unicodeScalars))
     }
 
     @Test(arguments: ["ssh://git:secret@h/a", "git://user@h/a"])

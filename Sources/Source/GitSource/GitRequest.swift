@@ -103,12 +103,7 @@ package struct GitRequest: Sendable, Hashable {
         guard !text.unicodeScalars.contains(where: { $0.value == 0 }) else {
             throw .attribute("subdir", text, "use the path of a directory")
         }
-        return cleaned(text)
-    }
-
-    /// Resolves `.`, `..` and repeated slashes in a path.
-    static func cleaned(_ text: String) -> String {
-        String(GoPath.rooted(text).unicodeScalars.dropFirst())
+        return String(GoPath.rooted(text).unicodeScalars.dropFirst())
     }
 
     /// Whether the request selects the object by id instead of by ref.
