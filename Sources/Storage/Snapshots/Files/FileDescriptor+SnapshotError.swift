@@ -126,8 +126,8 @@ extension FileDescriptor {
 }
 
 /// Creates a directory of the store unless it exists.
-func makeDirectory(_ path: String, mode: mode_t = 0o700) throws(SnapshotError) {
-    guard mkdir(path, mode) == 0 || errno == EEXIST else { throw .last("mkdir", path) }
+func makeDirectory(_ path: String) throws(SnapshotError) {
+    guard mkdir(path, 0o700) == 0 || errno == EEXIST else { throw .last("mkdir", path) }
 }
 
 /// Lists the names in a directory of the store, in byte order.

@@ -38,7 +38,6 @@ struct LayerStack {
     ///
     /// Identical directories are not included: they come from an independent tree that was merged over this one.
     func touchedDirectories(of manifest: LayerManifest) -> Set<Int> {
-        guard !layers.isEmpty else { return [] }
         var children: [ArraySlice<UInt8>: Int] = [:]
         var touched: Set<Int> = []
         // In reverse order, children precede their parents.

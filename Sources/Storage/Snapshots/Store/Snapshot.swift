@@ -51,12 +51,10 @@ package final class ActiveSnapshot: Sendable {
 package final class ViewSnapshot: Sendable {
     /// The root directory.
     package let path: String
-    package let chain: LayerChain
     private let end: Mutex<(@Sendable () -> Void)?>
 
-    init(path: String, chain: LayerChain, end: @escaping @Sendable () -> Void) {
+    init(path: String, end: @escaping @Sendable () -> Void) {
         self.path = path
-        self.chain = chain
         self.end = Mutex(end)
     }
 

@@ -20,7 +20,7 @@ extension SnapshotStore {
     /// - Throws: `SnapshotError` if a layer is missing, the disk is full or the mount fails.
     package func view(of chain: LayerChain, chargedTo account: (any DiskAccount)?) throws -> ViewSnapshot {
         let mounted = try mount(chain, isWritable: false, account)
-        return ViewSnapshot(path: mounted.path, chain: chain) {
+        return ViewSnapshot(path: mounted.path) {
             [self, directory = mounted.directory, pinned = mounted.pinned, lowers = mounted.lowers] in
             release(directory, pinned, lowers)
         }
