@@ -91,20 +91,17 @@ struct LineReader {
         // An editor has then written the CRs of the heredocs too, with which a script would create a file `out\r`.
         let hasWindowsLineEnds: Bool = lines[next - 1].hasSuffix("\r\n")
         for var heredoc in Heredoc.all(in: line) {
-            var isTerminated = false
-            while let content = pop() {
+            while true {
+                guard let content = pop() else {
+                    throw DockerfileError(
+                        .syntax,
+                        "unterminated heredoc; end it with a line that has only \(heredoc.name), and no spaces",
+                        lines: [LineRange(range.start, next)])
+                }
                 var candidate = Self.withoutLineEnd(content)[...]
                 if heredoc.stripsTabs { candidate = candidate.drop { $0 == "\t" } }
-                if candidate == heredoc.name {
-                    isTerminated = true
-                    break
-                }
+                if candidate == heredoc.name { break }
                 heredoc.content += hasWindowsLineEnds && content.hasSuffix("\r\n") ? content.dropLast() + "\n" : content
-            }
-            guard isTerminated else {
-                throw DockerfileError(
-                    .syntax, "unterminated heredoc; end it with a line that has only \(heredoc.name), and no spaces",
-                    lines: [LineRange(range.start, next)])
             }
             raw.heredocs.append(heredoc)
         }

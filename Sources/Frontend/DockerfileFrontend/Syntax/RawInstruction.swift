@@ -26,10 +26,9 @@ struct RawInstruction: Hashable, Sendable {
         while true {
             rest = rest.drop(while: \.isWhitespace)
             guard rest.hasPrefix("--") else { break }
-            let word = Self.flagWord(rest, escape: escape)
-            rest = rest[word.end...]
-            if word.text == "--" { break }
-            flags.append(word.text)
+            let word = Self.flagWord(&rest, escape: escape)
+            if word == "--" { break }
+            flags.append(word)
         }
         arguments = String(rest.trimmed)
         original = String(trimmed)
@@ -37,15 +36,13 @@ struct RawInstruction: Hashable, Sendable {
         self.comments = comments
     }
 
-    /// Returns the next word without its quotes and escapes.
+    /// Removes the next word from `text`, and returns it without its quotes and escapes.
     ///
     /// Escaped and quoted spaces do not end it.
-    private static func flagWord(_ text: Substring, escape: Unicode.Scalar) -> (text: String, end: Substring.Index) {
+    private static func flagWord(_ text: inout Substring, escape: Unicode.Scalar) -> String {
         var result = ""
         var quote: Character?
-        var index = text.startIndex
-        while index < text.endIndex {
-            let character = text[index]
+        while let character = text.popFirst() {
             if character == quote {
                 quote = nil
             } else if quote == nil, character.isWhitespace {
@@ -53,16 +50,12 @@ struct RawInstruction: Hashable, Sendable {
             } else if quote == nil, character == "\"" || character == "'" {
                 quote = character
             } else if character.unicodeScalars.first == escape {
-                let next = text.index(after: index)
-                guard next < text.endIndex else { return (result, next) }
-                result.append(text[next])
-                index = next
+                if let next = text.popFirst() { result.append(next) }
             } else {
                 result.append(character)
             }
-            index = text.index(after: index)
         }
-        return (result, index)
+        return result
     }
 
     /// Whether `<<WORD` starts a heredoc in this instruction.

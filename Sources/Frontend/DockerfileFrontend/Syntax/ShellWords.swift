@@ -6,24 +6,17 @@ enum ShellWords {
         var quote: Unicode.Scalar?
         var rest = line.unicodeScalars[...]
         while let scalar = rest.popFirst() {
-            if let open = quote {
-                word.append(scalar)
-                if scalar == open {
-                    quote = nil
-                } else if scalar == escape, open == "\"", let next = rest.popFirst() {
-                    word.append(next)
-                }
-                continue
-            }
-            if scalar.properties.isWhitespace {
+            if quote == nil, scalar.properties.isWhitespace {
                 if !word.isEmpty { words.append(String(word)) }
                 word = String.UnicodeScalarView()
                 continue
             }
             word.append(scalar)
-            if scalar == "\"" || scalar == "'" {
+            if scalar == quote {
+                quote = nil
+            } else if quote == nil, scalar == "\"" || scalar == "'" {
                 quote = scalar
-            } else if scalar == escape, let next = rest.popFirst() {
+            } else if scalar == escape, quote != "'", let next = rest.popFirst() {
                 word.append(next)
             }
         }

@@ -119,7 +119,8 @@ struct WordExpander {
             let (piece, splits) = try self.piece(scalar)
             if depth == 1 { appendToWord(piece, splits: splits) }
             result.append(contentsOf: piece)
-            try charge(piece.count)
+            try checkCount(piece.count)
+            outputCount += piece.count
         }
         if let stop { throw failure("unexpected end of statement while looking for matching \(stop)") }
         return result
@@ -166,11 +167,6 @@ struct WordExpander {
         guard outputCount + count <= DockerfileLimits.expansionBytesMax else {
             throw failure("the expansion is longer than \(DockerfileLimits.expansionBytesMax) characters")
         }
-    }
-
-    private mutating func charge(_ count: Int) throws(DockerfileError) {
-        try checkCount(count)
-        outputCount += count
     }
 
     private mutating func singleQuoted() throws(DockerfileError) -> String.UnicodeScalarView {
