@@ -189,9 +189,9 @@ package struct DockerfileBuild {
     }
 
     private func warning(_ violation: Linter.Violation) -> FrontendWarning {
-        let line = violation.lines.first?.start ?? 0
+        let line = violation.lines.start
         return FrontendWarning(
             vertex: loaded.vertex, short: "\(violation.rule.rawValue): \(violation.message) (line \(line))",
-            detail: violation.rule.detail, url: violation.rule.url, source: loaded.dockerfile, lines: violation.lines)
+            detail: violation.rule.detail, url: violation.rule.url, source: loaded.dockerfile, lines: [violation.lines])
     }
 }

@@ -49,7 +49,7 @@ struct ParsedDockerfile: Sendable {
                 guard error.code == .syntax || error.code == .invalidInstruction else {
                     throw error.located(at: [raw.lines])
                 }
-                throw .syntax(error.message, line: raw.lines.start, lines: [raw.lines])
+                throw .syntax(error.message, at: raw.lines)
             }
         }
         guard !stages.isEmpty else { throw DockerfileError(.syntax, "dockerfile contains no stages to build") }

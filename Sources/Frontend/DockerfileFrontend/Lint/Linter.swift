@@ -3,7 +3,7 @@ struct Linter: Sendable {
     struct Violation: Hashable, Sendable {
         var rule: LintRule
         var message: String
-        var lines: [LineRange]
+        var lines: LineRange
     }
 
     private(set) var violations: [Violation] = []
@@ -26,15 +26,14 @@ struct Linter: Sendable {
     /// Records a violation; `comments` replaces the comments of the current instruction.
     mutating func report(_ rule: LintRule, _ message: String, _ lines: LineRange, comments: [String]? = nil) {
         guard !isSilent, configuration.merged(with: comments ?? self.comments).allows(rule) else { return }
-        violations.append(Violation(rule: rule, message: message, lines: [lines]))
+        violations.append(Violation(rule: rule, message: message, lines: lines))
     }
 
     /// Throws if there are violations and `error=true` is set.
     func check() throws(DockerfileError) {
-        guard configuration.isError, !violations.isEmpty else { return }
+        guard configuration.isError, let first = violations.first else { return }
         let names = Set(violations.map(\.rule.rawValue)).sorted().joined(separator: ", ")
-        throw DockerfileError(
-            .lint, "lint violation found for rules: \(names)", lines: violations.first?.lines ?? [])
+        throw DockerfileError(.lint, "lint violation found for rules: \(names)", lines: [first.lines])
     }
 
     /// Stage names that `FROM` can't refer to.

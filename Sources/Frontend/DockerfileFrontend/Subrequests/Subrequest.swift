@@ -99,16 +99,15 @@ enum Subrequest: String {
         let warnings = violations.map {
             JSONValue([
                 "ruleName": $0.rule.rawValue, "description": $0.rule.detail, "url": $0.rule.url, "detail": $0.message,
-                "location": location($0.lines),
+                "location": location([$0.lines]),
             ])
         }
         let file = JSONValue(["filename": source.filename, "data": base64(source), "language": "Dockerfile"])
         let buildError = failure.map { JSONValue(["message": $0.message, "location": location($0.lines)]) }
         var text = ""
         for violation in violations {
-            let line = violation.lines.first?.start ?? 0
             text += "\nWARNING: \(violation.rule.rawValue) - \(violation.rule.url)\n\(violation.message)\n"
-            text += "\(source.filename):\(line)\n"
+            text += "\(source.filename):\(violation.lines.start)\n"
         }
         if let failure { text += "\nERROR: \(failure.message)\n" }
         var result = try output(

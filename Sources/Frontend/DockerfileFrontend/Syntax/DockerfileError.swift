@@ -57,8 +57,8 @@ package struct DockerfileError: Error, Hashable, CustomStringConvertible {
         return copy
     }
 
-    static func syntax(_ message: String, line: Int, lines: [LineRange]) -> DockerfileError {
-        DockerfileError(.syntax, "dockerfile parse error on line \(line): \(message)", lines: lines)
+    static func syntax(_ message: String, at lines: LineRange) -> DockerfileError {
+        DockerfileError(.syntax, "dockerfile parse error on line \(lines.start): \(message)", lines: [lines])
     }
 }
 

@@ -15,18 +15,17 @@ struct ParserDirectives: Hashable, Sendable {
             // Skip a shebang, which makes a Dockerfile executable.
             if index == 0, trimmed.hasPrefix("#!") { continue }
             guard let (name, value) = Self.directive(trimmed) else { return }
-            let here = [LineRange(index + 1, index + 1)]
+            let here = LineRange(index + 1, index + 1)
             guard ["escape", "syntax", "check"].contains(name) else { return }
             guard lines.updateValue(index + 1, forKey: name) == nil else {
-                throw .syntax("only one \(name) parser directive can be used", line: index + 1, lines: here)
+                throw .syntax("only one \(name) parser directive can be used", at: here)
             }
             switch name {
             case "syntax": break  // `SyntaxDirective` has read it.
             case "check": check = value
             default:
                 guard value == "\\" || value == "`", let scalar = value.unicodeScalars.first else {
-                    throw .syntax(
-                        "invalid escape token '\(value)' does not match ` or \\", line: index + 1, lines: here)
+                    throw .syntax("invalid escape token '\(value)' does not match ` or \\", at: here)
                 }
                 escape = scalar
             }
