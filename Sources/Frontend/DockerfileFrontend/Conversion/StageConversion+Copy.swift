@@ -41,8 +41,7 @@ extension StageConversion {
         if copy.isLinked, copy.mode.isEmpty, let root = stage.root {
             stage.root = link(steps, to: root, metadata, title.replacingLast(name, with: "LINK " + name), locations)
         } else {
-            let base = copy.isLinked && copy.mode.isEmpty ? nil : stage.root
-            stage.root = draft.builder.addFile(steps, over: base, metadata: metadata, locations: locations)
+            stage.root = draft.builder.addFile(steps, over: stage.root, metadata: metadata, locations: locations)
         }
         history(copy.historyText, makesLayer: true, isBuildKitStep: true)
     }
