@@ -220,7 +220,7 @@ import Testing
         for payload in [1, 2] as [UInt8] {
             let events = try streams.receive(
                 RecordText.of(.ping, stream: 0, data: [0, 0, 0, 0, 0, 0, 0, payload]))
-            #expect(events == [.pinged])
+            #expect(events.isEmpty)
         }
         #expect(streams.fill() == RecordText.of(.pong, stream: 0, data: [0, 0, 0, 0, 0, 0, 0, 2]))
         #expect(streams.fill().isEmpty)

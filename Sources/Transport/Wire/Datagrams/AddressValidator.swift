@@ -53,9 +53,7 @@ package struct AddressValidator: Sendable {
     package mutating func recordStale(
         _ sender: DatagramCipher.Receiver, at address: PeerAddress, bytes: Int, now: ContinuousClock.Instant
     ) -> Bool {
-        if let known = entries[address] {
-            guard known.receiver == sender else { return false }
-        }
+        if let known = entries[address], known.receiver != sender { return false }
         recordReceived(sender, at: address, bytes: bytes, isBound: false, now: now)
         return entries[address] != nil
     }

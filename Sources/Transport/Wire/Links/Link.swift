@@ -62,9 +62,7 @@ final class Link {
 
     /// Wakes the tasks that wait for the handshake.
     func wakeDialers() {
-        let woken = dialWaiters
-        dialWaiters = []
-        for waiter in woken { waiter.resume() }
+        for waiter in exchange(&dialWaiters, with: []) { waiter.resume() }
     }
 
     /// Returns the link's state and traffic; nil before the handshake completes.

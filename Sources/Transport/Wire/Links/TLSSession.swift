@@ -67,10 +67,7 @@ final class TLSSession: @unchecked Sendable {
 
     /// Returns the handshake messages, alerts and results of `write` that are due.
     func takeOutput() -> [UInt8] {
-        lock.withLock { _ in
-            defer { buffers.pending = [] }
-            return buffers.pending
-        }
+        lock.withLock { _ in exchange(&buffers.pending, with: []) }
     }
 
     /// Encrypts a short message for `takeOutput`.

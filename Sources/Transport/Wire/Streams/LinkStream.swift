@@ -7,7 +7,8 @@ internal import UVLoop
 /// reset.
 final class LinkStream: PeerStream {
     private let links: PeerLinks
-    private let handle: UInt64
+    /// Its key in `PeerLinks.streams`.
+    let handle: UInt64
     let traceparent: String
 
     init(links: PeerLinks, handle: UInt64, traceparent: String) {
@@ -132,9 +133,7 @@ struct StreamEntry {
 
     /// Wakes all writers, which check for room again.
     mutating func wakeWriters() {
-        let woken = writers
-        writers = []
-        for writer in woken { writer.continuation.resume() }
+        for writer in exchange(&writers, with: []) { writer.continuation.resume() }
     }
 
     /// Ends a wait with `CancellationError`; does nothing if its task was already woken.

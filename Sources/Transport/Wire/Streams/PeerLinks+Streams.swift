@@ -39,7 +39,7 @@ extension PeerLinks {
             throw WireError.tooManyStreams(peer: peer, streamsMax: WireLimits.streamsMax)
         }
         telemetry.counted.count(service: service) { $0.streamsOpened += 1 }
-        let stream = register(id, on: link, service: service).stream
+        let stream = register(id, on: link, service: service)
         link.pump(in: self)
         return stream
     }
@@ -59,14 +59,12 @@ extension PeerLinks {
         return link.peer.flatMap { table.link(to: $0) } ?? link
     }
 
-    private func register(_ id: UInt32, on link: Link, service: String) -> (stream: LinkStream, handle: UInt64) {
+    private func register(_ id: UInt32, on link: Link, service: String) -> LinkStream {
         let handle = nextNumber()
         streams[handle] = StreamEntry(link: link, id: id, service: service)
         link.handles[id] = handle
         link.idleSince = nil
-        let stream = LinkStream(
-            links: self, handle: handle, traceparent: link.machine.streams.streams[id]?.traceparent ?? "")
-        return (stream, handle)
+        return LinkStream(links: self, handle: handle, traceparent: link.machine.streams.streams[id]?.traceparent ?? "")
     }
 
     func handle(_ event: StreamMultiplexer.Event, on link: Link) {
@@ -74,7 +72,6 @@ extension PeerLinks {
         case .opened(let id, let service, let priority): accept(id, service, priority, on: link)
         case .readable(let id): link.handles[id].map { streams[$0]?.wakeReader() }
         case .writable(let id): link.handles[id].map { streams[$0]?.wakeWriters() }
-        case .pinged, .ponged: break  // `pump` sends the pong; any input counts as a sign of life.
         case .goAway: handleGoAway(link)
         }
     }
@@ -85,8 +82,8 @@ extension PeerLinks {
             return
         }
         telemetry.counted.count(service: service) { $0.streamsAccepted += 1 }
-        let (stream, handle) = register(id, on: link, service: service)
-        let accepted = PendingStream(service: service, priority: priority, peer: peer, stream: stream, handle: handle)
+        let stream = register(id, on: link, service: service)
+        let accepted = PendingStream(service: service, priority: priority, peer: peer, stream: stream)
         _ = incoming.assumeIsolated { $0.append(accepted) }
     }
 

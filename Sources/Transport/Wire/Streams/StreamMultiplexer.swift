@@ -12,8 +12,6 @@ package struct StreamMultiplexer {
         case readable(stream: UInt32)
         /// There is room to send, or the stream has ended.
         case writable(stream: UInt32)
-        case pinged
-        case ponged
         case goAway
     }
 
@@ -176,8 +174,8 @@ package struct StreamMultiplexer {
         case .ping:
             guard data.count == 8 else { throw .violation("ping of \(data.count) bytes") }
             owedPong = [UInt8](data)
-            return [.pinged]
-        case .pong: return [.ponged]
+            return []  // `fill` sends the pong.
+        case .pong: return []  // Any input counts as a sign of life.
         case .goAway: return [.goAway]
         }
     }

@@ -54,11 +54,11 @@ package actor StreamServer {
     private func accept(_ accepted: PendingStream) {
         var accepted = accepted
         if queuePolicy(accepted.service) == .exempt { accepted.priority = .control }
-        if slots.admit(accepted.handle, accepted.priority) {
+        if slots.admit(accepted.stream.handle, accepted.priority) {
             serve(accepted)
         } else {
             links.assumeIsolated { $0.telemetry.counted.servesDelayed += 1 }
-            unserved[accepted.handle] = accepted
+            unserved[accepted.stream.handle] = accepted
             sendKeepalive(on: accepted)
             scheduleKeepalives()
         }
@@ -82,7 +82,7 @@ package actor StreamServer {
 
     private func sendKeepalive(on queued: PendingStream) {
         guard case .keepalive(let message) = queuePolicy(queued.service) else { return }
-        links.assumeIsolated { $0.sendWithoutWaiting(message, on: queued.handle) }
+        links.assumeIsolated { $0.sendWithoutWaiting(message, on: queued.stream.handle) }
     }
 
     private func sendKeepalives() {
@@ -110,8 +110,6 @@ struct PendingStream {
     var priority: StreamPriority
     let peer: PeerID
     let stream: LinkStream
-    /// Its key in `PeerLinks.streams`.
-    let handle: UInt64
 }
 
 /// Limits how many bulk streams are served at once, with blocking pulls first; control streams are exempt.
