@@ -32,10 +32,10 @@ package struct ExecutionState: Sendable {
         case runUnclaimed
     }
 
-    private var rejected: PeerID?
     private var rejections = 0
     /// The holders of the current outcome that have not been queried yet.
     private var unconfirmed: [PeerID] = []
+    /// The first holder of the latest outcome; a further claim means that this outcome was rejected.
     private var firstHolder: PeerID?
 
     package init() {}
@@ -45,7 +45,7 @@ package struct ExecutionState: Sendable {
         precondition(rejections < Self.rejectionsMax, "an event arrived after \(rejections) rejected records")
         switch event {
         case .started: return .lookUp
-        case .lookedUp(let record): return record.map { .take($0) } ?? .claim(rejecting: rejected)
+        case .lookedUp(let record): return record.map { .take($0) } ?? .claim(rejecting: firstHolder)
         case .outcome(.failed(let failure)): return .fail(failure)
         case .outcome(.record(let record)):
             unconfirmed = record.result.holders.nodes
@@ -57,7 +57,6 @@ package struct ExecutionState: Sendable {
 
     private mutating func confirmNext() -> Effect {
         guard unconfirmed.isEmpty else { return .confirm(at: unconfirmed.removeFirst()) }
-        rejected = firstHolder
         rejections += 1
         return rejections < Self.rejectionsMax ? .lookUp : .runUnclaimed
     }

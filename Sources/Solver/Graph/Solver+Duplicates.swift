@@ -14,25 +14,23 @@ extension Solver {
         if let id = uncachedRuns[key] {
             precondition(live[id] != nil, "\(id.digest) was removed but is still the run of \(key)")
         }
-        guard let id = uncachedRuns[key], id != vertex.id, let duplicate = live[id],
+        if let id = uncachedRuns[key], id != vertex.id, let duplicate = live[id],
             duplicate.inputLineages(in: live).inherited.agrees(with: vertex.inputLineages(in: live).inherited)
-        else {
-            uncachedRuns[key] = vertex.id
-            return false
+        {
+            if let result = duplicate.result, !result.holders.allSatisfy(vertex.failedHolders.contains) {
+                settle(vertex.id, result, result.holders.first.map { .merged(with: $0) })
+                return true
+            }
+            if case .running = duplicate.state {
+                live[vertex.id]?.state = .awaitingDuplicate
+                live[id]?.duplicates.append(vertex.id)
+                for build in vertex.builds { hold(id, for: build) }
+                effects.append(.follows(vertex.id, duplicate: id))
+                return true
+            }
         }
-        if let result = duplicate.result, !result.holders.allSatisfy(vertex.failedHolders.contains) {
-            settle(vertex.id, result, result.holders.first.map { .merged(with: $0) })
-            return true
-        }
-        guard case .running = duplicate.state else {
-            uncachedRuns[key] = vertex.id
-            return false
-        }
-        live[vertex.id]?.state = .awaitingDuplicate
-        live[id]?.duplicates.append(vertex.id)
-        for build in vertex.builds { hold(id, for: build) }
-        effects.append(.follows(vertex.id, duplicate: id))
-        return true
+        uncachedRuns[key] = vertex.id
+        return false
     }
 
     /// Keeps a vertex, and the ancestors that it would need to run again, until the build ends.

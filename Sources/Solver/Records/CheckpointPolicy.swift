@@ -51,7 +51,6 @@ package struct CheckpointPolicy: Sendable {
 
     private mutating func take() -> Batch? {
         guard pending.seconds >= Self.secondsMin else { return nil }
-        defer { pending = Batch() }
-        return pending
+        return exchange(&pending, with: Batch())
     }
 }
