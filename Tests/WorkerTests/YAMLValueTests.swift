@@ -15,13 +15,13 @@ struct YAMLValueTests {
 
     @Test(arguments: ["a: b\na: c", "a: *missing", "&a [*a]", "[a]: b", "a: [b", "a: b\n- c"])
     func `an invalid document is rejected`(text: String) {
-        #expect(throws: YAMLError.self) { try YAMLValue(parsing: text) }
+        #expect(throws: CDISpecError.self) { try YAMLValue(parsing: text) }
     }
 
     /// Each line repeats the previous one `copies` times.
     @Test(arguments: [(1, 100), (10, 12)])
     func `aliases cannot exceed the limits on depth and size`(copies: Int, lines: Int) {
         let chain = (1...lines).map { "- &a\($0) [" + String(repeating: "*a\($0 - 1), ", count: copies) + "]\n" }
-        #expect(throws: YAMLError.self) { try YAMLValue(parsing: "- &a0 x\n" + chain.joined()) }
+        #expect(throws: CDISpecError.self) { try YAMLValue(parsing: "- &a0 x\n" + chain.joined()) }
     }
 }

@@ -6,8 +6,7 @@ struct CDISpec: Hashable, Sendable {
 
     /// Parses a spec in YAML or JSON.
     init(parsing text: String) throws(CDISpecError) {
-        let root: YAMLValue
-        do { root = try YAMLValue(parsing: text) } catch { throw CDISpecError("\(error)") }
+        let root: YAMLValue = try YAMLValue(parsing: text)
         let kind = try Self.text(root, "kind")
         let parts = kind.split(separator: "/", omittingEmptySubsequences: false)
         guard parts.count == 2, parts.allSatisfy(Self.isName) else {

@@ -10,7 +10,7 @@ enum YAMLValue: Hashable, Sendable {
     case map([String: YAMLValue])
 
     /// Parses the first document of the text.
-    init(parsing text: String) throws(YAMLError) {
+    init(parsing text: String) throws(CDISpecError) {
         // libyaml keeps pointers to the parser and to its input.
         let parser = UnsafeMutablePointer<yaml_parser_t>.allocate(capacity: 1)
         let input = UnsafeMutableBufferPointer<UInt8>.allocate(capacity: text.utf8.count + 1)
@@ -18,7 +18,7 @@ enum YAMLValue: Hashable, Sendable {
             parser.deallocate()
             input.deallocate()
         }
-        guard yaml_parser_initialize(parser) == 1 else { throw YAMLError(line: 1, reason: "out of memory") }
+        guard yaml_parser_initialize(parser) == 1 else { throw CDISpecError("line 1: out of memory") }
         defer { yaml_parser_delete(parser) }
         yaml_parser_set_input_string(parser, input.baseAddress, input.initialize(fromContentsOf: text.utf8))
         var reader = YAMLReader(parser: parser)
@@ -31,14 +31,6 @@ enum YAMLValue: Hashable, Sendable {
         guard case .map(let members) = self else { return nil }
         return members[key]
     }
-}
-
-/// A syntax error or an exceeded limit in a YAML document.
-struct YAMLError: Error, CustomStringConvertible {
-    var line: Int
-    var reason: String
-
-    var description: String { "line \(line): \(reason)" }
 }
 
 /// Builds values from libyaml's events.
@@ -60,7 +52,7 @@ private struct YAMLReader {
     init(parser: UnsafeMutablePointer<yaml_parser_t>) { self.parser = parser }
 
     /// Returns the next value, or nil at the end of the enclosing collection or document.
-    mutating func next(depth: Int) throws(YAMLError) -> YAMLValue? {
+    mutating func next(depth: Int) throws(CDISpecError) -> YAMLValue? {
         var event = yaml_event_t()
         guard yaml_parser_parse(parser, &event) == 1 else {
             line = parser.pointee.problem_mark.line + 1
@@ -102,7 +94,7 @@ private struct YAMLReader {
         return value
     }
 
-    private mutating func members(depth: Int) throws(YAMLError) -> [String: YAMLValue] {
+    private mutating func members(depth: Int) throws(CDISpecError) -> [String: YAMLValue] {
         var members: [String: YAMLValue] = [:]
         while let key = try next(depth: depth) {
             guard case .text(let name) = key else { throw error("a key must be a string") }
@@ -119,12 +111,12 @@ private struct YAMLReader {
         return members
     }
 
-    private mutating func count(size added: Int, depth: Int) throws(YAMLError) {
+    private mutating func count(size added: Int, depth: Int) throws(CDISpecError) {
         size += added
         deepest = max(deepest, depth)
         guard depth <= Self.depthMax else { throw error("nested more than \(Self.depthMax) levels deep") }
         guard size <= Self.sizeMax else { throw error("the document is too large with its aliases expanded") }
     }
 
-    private func error(_ reason: String) -> YAMLError { YAMLError(line: line, reason: reason) }
+    private func error(_ reason: String) -> CDISpecError { CDISpecError("line \(line): \(reason)") }
 }
