@@ -61,7 +61,7 @@ final class CgroupLimiter: Sendable {
     func add(_ cgroup: Cgroup, of account: Account, expectedBytes: Int64?, hasOwnMemoryLimit: Bool) {
         if cgroup.path.hasPrefix(parent.path + "/") { limitParent() }
         if !account.tenant.isEmpty { Self.write(limits.totalPids(of: account), to: parent(of: account).pidsLimitFile) }
-        if account.isUntrusted { Self.setCPUShares(Self.untrustedCPUShares, of: untrusted) }
+        if account.isUntrusted { untrusted.setCPUWeight(shares: Self.untrustedCPUShares) }
         Self.write(limits.pids(of: account), to: cgroup.pidsLimitFile)
         steps.withLock { $0.running[cgroup.path] = CgroupLimits.Usage(account: account, bytes: 0) }
         update(
@@ -110,7 +110,7 @@ final class CgroupLimiter: Sendable {
         guard let placement else { return .init(bytes: bytes) }
         limitParent()
         limitUntrusted(beside: steps.withLock { Array($0.running.values) })
-        Self.setCPUShares(Self.untrustedCPUShares, of: untrusted)
+        untrusted.setCPUWeight(shares: Self.untrustedCPUShares)
         Self.write(bytes, to: cgroup.memoryLimitFile)
         Self.write(limits.pids(of: account), to: cgroup.pidsLimitFile)
         return .init(bytes: bytes, taskFiles: placement.taskFiles, cgroup: placement.group)
@@ -147,13 +147,9 @@ final class CgroupLimiter: Sendable {
             // A thread that wakes up preempts an idle cgroup at once (Linux 5.15), which a low weight does not ensure.
             let idleFile = parent.file("cpu.idle", of: "cpu")
             if !Self.write(yields ? 1 : 0, to: idleFile) {
-                Self.setCPUShares(yields ? Self.yieldingCPUShares : Self.defaultCPUShares, of: parent)
+                parent.setCPUWeight(shares: yields ? Self.yieldingCPUShares : Self.defaultCPUShares)
             }
         }
-    }
-
-    private static func setCPUShares(_ shares: UInt64, of cgroup: Cgroup) {
-        cgroup.setCPUWeight(1, shares: shares, isUnified: Cgroup.isUnified) { StepCgroup.write([$0], to: $1) }
     }
 
     /// The parent is created with the first step.

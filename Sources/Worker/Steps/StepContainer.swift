@@ -166,9 +166,7 @@ final class StepContainer {
 
     /// Sets the CPU weight and the limits of the cgroups before the container starts, and returns what to monitor.
     func limit(timeout: Duration) -> ResourceMonitor.Subject {
-        cgroup.setCPUWeight(
-            request.share.cpuWeight, shares: request.resources?.cpuShares ?? 0, isUnified: Cgroup.isUnified
-        ) { StepCgroup.write([$0], to: $1) }
+        cgroup.setCPUWeight(request.share.cpuWeight, shares: request.resources?.cpuShares ?? 0)
         let ownMemoryBytes = request.resources.flatMap { $0.memory > 0 ? $0.memory : nil }
         executor.limiter.add(
             cgroup, of: account, expectedBytes: request.share.expectedBytes, hasOwnMemoryLimit: ownMemoryBytes != nil)

@@ -138,16 +138,14 @@ struct Cgroup: Sendable {
 
     /// Sets the CPU weight to `weight` times the default, or to the build's `shares` if they are not 0.
     func setCPUWeight(
-        _ weight: Int, shares requested: UInt64, isUnified: Bool, _ write: (_ text: String, _ file: String) -> Bool
+        _ weight: Int = 1, shares requested: UInt64, isUnified: Bool = Self.isUnified,
+        _ write: (_ text: String, _ file: String) -> Bool = { StepCgroup.write([$0], to: $1) }
     ) {
         guard weight > 1 || requested > 0 else { return }
         let shares = min(
             requested > 0 ? max(2, Int(clamping: requested)) : weight * Self.shares.usual, Self.shares.most)
-        guard isUnified else {
-            _ = write("\(shares)", "\(Self.root)/cpu\(path)/cpu.shares")
-            return
-        }
         let scaled = min(max(1, shares * Self.weights.usual / Self.shares.usual), Self.weights.most)
-        _ = write("\(scaled)", "\(Self.root)\(path)/cpu.weight")
+        let (name, value): (String, Int) = isUnified ? ("cpu.weight", scaled) : ("cpu.shares", shares)
+        _ = write("\(value)", file(name, of: "cpu", isUnified: isUnified))
     }
 }
