@@ -24,11 +24,11 @@ struct UserDatabase {
 
     /// Reads `/etc/passwd` and `/etc/group` inside the tree; a missing file counts as empty.
     init(of tree: RootedTree) throws {
-        for fields in Self.lines(try tree.readFile("/etc/passwd", bytesMax: Self.bytesMax)) where fields.count >= 6 {
+        for fields in try Self.lines(of: "/etc/passwd", in: tree) where fields.count >= 6 {
             guard let uid = UInt32(fields[2]), let gid = UInt32(fields[3]) else { continue }
             users.append(User(name: fields[0], uid: uid, gid: gid, home: fields[5].isEmpty ? "/" : fields[5]))
         }
-        for fields in Self.lines(try tree.readFile("/etc/group", bytesMax: Self.bytesMax)) where fields.count >= 3 {
+        for fields in try Self.lines(of: "/etc/group", in: tree) where fields.count >= 3 {
             guard let gid = UInt32(fields[2]) else { continue }
             let members = fields.count > 3 ? fields[3].split(separator: ",").map(String.init) : []
             groups.append(Group(name: fields[0], gid: gid, members: members))
@@ -40,24 +40,15 @@ struct UserDatabase {
     func group(named name: String) -> UInt32? { groups.first { $0.name == name }?.gid }
     func groups(ofMember name: String) -> [UInt32] { groups.filter { $0.members.contains(name) }.map(\.gid) }
 
-    private static func lines(_ content: [UInt8]?) -> [[String]] {
-        (content ?? []).split(separator: UInt8(ascii: "\n")).map { line in
-            String(decoding: line.dropLast(line.last == UInt8(ascii: "\r") ? 1 : 0), as: UTF8.self)
-                .split(separator: ":", omittingEmptySubsequences: false).map(String.init)
-        }
-    }
-}
-
-extension RootedTree {
-    /// Returns the contents of a small file, following links inside the tree; nil if it does not exist.
-    fileprivate func readFile(_ path: String, bytesMax: Int) throws -> [UInt8]? {
+    /// Returns the fields of each line of a small file, following links inside the tree; none if it does not exist.
+    private static func lines(of path: String, in tree: RootedTree) throws -> [[String]] {
         let file: FileDescriptor
         do throws(SystemError) {
             // O_NONBLOCK keeps a FIFO at this path from blocking the thread.
-            file = try open(path, O_RDONLY | O_NONBLOCK)
+            file = try tree.open(path, O_RDONLY | O_NONBLOCK)
         } catch {
             guard error.code == ENOENT || error.code == ENOTDIR else { throw error }
-            return nil
+            return []
         }
         // A device node in the image would refer to a device of the host.
         guard file.status?.isRegularFile == true else {
@@ -66,6 +57,9 @@ extension RootedTree {
         guard let content = try file.readAll(bytesMax: bytesMax, name: path) else {
             throw OperationError.tooLarge(path, bytesMax: bytesMax)
         }
-        return content
+        return content.split(separator: UInt8(ascii: "\n")).map { line in
+            String(decoding: line.dropLast(line.last == UInt8(ascii: "\r") ? 1 : 0), as: UTF8.self)
+                .split(separator: ":", omittingEmptySubsequences: false).map(String.init)
+        }
     }
 }
