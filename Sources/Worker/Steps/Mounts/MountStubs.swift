@@ -8,7 +8,6 @@ struct MountStubs {
     private struct Stub {
         let tree: RootedTree
         let location: RootedTree.Location
-        let isRemovable: Bool
         /// The parent's modification times before and after the stub was created.
         let parentBefore: timespec
         let parentAfter: timespec
@@ -48,15 +47,13 @@ struct MountStubs {
         } else {
             _ = try directory.open(entry: text, O_WRONLY | O_CREAT | O_EXCL, mode: 0o644, shown: location.text)
         }
-        stubs.append(
-            Stub(
-                tree: tree, location: location, isRemovable: isRemovable, parentBefore: before,
-                parentAfter: Self.modified(directory)))
+        guard isRemovable else { return }
+        stubs.append(Stub(tree: tree, location: location, parentBefore: before, parentAfter: Self.modified(directory)))
     }
 
     /// Removes the stubs that are still empty, in reverse order of creation.
     func remove() {
-        for stub in stubs.reversed() where stub.isRemovable {
+        for stub in stubs.reversed() {
             guard let status = stub.tree.status(stub.location),
                 let (directory, text) = try? stub.tree.openParent(of: stub.location)
             else { continue }
