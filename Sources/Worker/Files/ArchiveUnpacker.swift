@@ -27,10 +27,9 @@ struct ArchiveUnpacker {
 
     /// Unpacks the file into the directory `target`; returns false without changes if it is not an archive.
     mutating func unpack(_ file: FileDescriptor, named name: String, into target: String) throws -> Bool {
-        var head = [UInt8](repeating: 0, count: Self.signatureBytes)
-        let count = pread(file.number, &head, head.count, 0)
+        let head: [UInt8] = (try? file.bytes(at: 0, count: Self.signatureBytes, name: name)) ?? []
         do {
-            switch ArchiveCompression(startOf: head.prefix(max(0, count))) {
+            switch ArchiveCompression(startOf: head) {
             case .gzip, .zstd, nil: return try extract(OpenFile(file, path: name), .detected, into: target)
             case .bzip2: return try extract(file, by: "bzip2", name, into: target)
             case .xz: return try extract(file, by: "xz", name, into: target)

@@ -23,7 +23,6 @@ enum CopyMode: Equatable {
             var rest = clause.dropFirst(who.count)
             guard let first = rest.first, "+-=".contains(first) else { throw Self.malformed(text) }
             while let operation = rest.popFirst() {
-                guard "+-=".contains(operation) else { throw Self.malformed(text) }
                 let permissions = rest.prefix { !"+-=".contains($0) }
                 guard permissions.allSatisfy({ "rwxXstugo".contains($0) }) else { throw Self.malformed(text) }
                 rest = rest.dropFirst(permissions.count)

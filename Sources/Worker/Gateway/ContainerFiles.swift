@@ -32,7 +32,7 @@ struct ContainerFiles {
     func stat(_ path: String) throws -> FileStat {
         for followsLast in [true, false] {
             guard let location = try? tree.resolve(path, followsLast: followsLast), location.exists else { continue }
-            if let found = stat(at: location, name: Self.name(of: path)) { return found }
+            if let found = stat(at: location, name: GoPath.components(path).last ?? "/") { return found }
         }
         throw BuildError("stat \(path): no such file or directory")
     }
@@ -61,8 +61,6 @@ struct ContainerFiles {
             throw BuildError("\(verb) \(path): \(String(cString: strerror(error.code)).lowercased())")
         }
     }
-
-    private static func name(of path: String) -> String { GoPath.components(path).last ?? "/" }
 
     private func stat(at location: RootedTree.Location, name: String) -> FileStat? {
         guard let status = tree.status(location) else { return nil }

@@ -264,16 +264,14 @@ final class NetworkPool: Sendable {
 
     /// Starts a background thread that recycles returned namespaces and creates more when few are ready.
     fileprivate func fill(_ router: StepRouter) {
-        let (isDue, last) = state.withLock { state in
-            guard !state.isFilling, !state.isClosed, state.needsRefill || !state.isProbed else {
-                return (false, nil as BlockingThread.Pending<Void>?)
-            }
+        let isDue: Bool = state.withLock { state in
+            guard !state.isFilling, !state.isClosed, state.needsRefill || !state.isProbed else { return false }
             state.isFilling = true
-            return (true, state.filling)
+            return true
         }
         guard isDue else { return }
         // The previous thread has exited or is about to.
-        last?.wait()
+        state.withLock(\.filling)?.wait()
         let filling = BlockingThread.begin { [self] in refill(router) }
         state.withLock { $0.filling = filling }
     }
