@@ -193,11 +193,8 @@ package struct LayerPacker: Sendable {
     func created(_ layer: LayerDescriptor) throws -> String? {
         if let created = layer.created { return Timestamp(unixNanoseconds: created).rfc3339 }
         guard !layer.isLazy else { return nil }
-        var newest = FileTime()
-        for entry in try loader.snapshots.manifest(of: layer.id).entries
-        where !entry.isWhiteout && entry.modified > newest {
-            newest = entry.modified
-        }
+        let entries: [LayerEntry] = try loader.snapshots.manifest(of: layer.id).entries
+        let newest: FileTime = entries.reduce(FileTime()) { $1.isWhiteout ? $0 : max($0, $1.modified) }
         return Timestamp(seconds: newest.seconds, nanoseconds: newest.nanoseconds).rfc3339
     }
 }
