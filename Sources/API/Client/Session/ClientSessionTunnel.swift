@@ -17,7 +17,7 @@ struct ClientSessionTunnel: Sendable {
         static let method = "x-docker-expose-session-grpc-method"
     }
 
-    /// The flow-control window inside the tunnel, as in Go's clients.
+    /// The initial flow-control window inside the tunnel, as in Go's clients.
     private static let windowBytes = 1 << 20
 
     let id = ClientBuild.randomID()

@@ -1,3 +1,4 @@
+internal import Admission
 internal import CNGHTTP2
 internal import GRPCCore
 
@@ -53,6 +54,7 @@ extension HTTP2Connection {
     func received(_ bytes: UnsafeRawBufferPointer, on stream: Int32) {
         unacknowledgedBytes += bytes.count
         defer { openWindow() }
+        if window.received(bytes.count) { session?.sendWindowPing() }
         guard let state = states[stream], state.end == nil else {
             // The data has no reader.
             session?.openWindow(of: stream, by: bytes.count)
@@ -124,6 +126,15 @@ extension HTTP2Connection {
             default: .internalError
             }
         return RPCError(code: meaning, message: "the peer ended the call: \(name)")
+    }
+
+    /// Enlarges the windows if the link needs that, and if neither this client's memory nor the process's runs short.
+    func windowPingAcknowledged() {
+        guard let wanted = window.acknowledged() else { return }
+        let bytes: Int = min(wanted, (limits.memory.most ?? .max) / HTTP2Limits.windowsPerShareMin)
+        guard bytes > window.bytes, (try? windowGrowth.resize(to: bytes - limits.windowBytes)) != nil else { return }
+        window.bytes = bytes
+        session?.setWindows(to: bytes)
     }
 
     /// The peer acknowledged the PING from `announceShutdown`.

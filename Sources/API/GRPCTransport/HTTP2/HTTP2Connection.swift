@@ -1,3 +1,4 @@
+internal import Admission
 internal import Authorization
 internal import GRPCCore
 internal import Glibc
@@ -40,6 +41,9 @@ final class HTTP2Connection: @unchecked Sendable {
     var unreadBytes = 0
     var unacknowledgedBytes = 0
 
+    var window: ReceiveWindow
+    /// The growth of `window`, in `HTTP2Limits.windowGrowth`.
+    let windowGrowth: Charge = HTTP2Limits.windowGrowth.share(of: .root).charge()
     /// The reason why the connection no longer accepts calls.
     var closing: RPCError?
     var phase = Phase.open
@@ -58,6 +62,7 @@ final class HTTP2Connection: @unchecked Sendable {
     init(_ role: HTTP2Role, limits: HTTP2Limits) {
         self.role = role
         self.limits = limits
+        window = ReceiveWindow(bytes: limits.windowBytes)
         // Bounded by `callsMax` and by `FloodGuard`.
         (calls, arriving) = AsyncStream.makeStream()
         session = HTTP2Session(role, limits: limits, connection: self)
@@ -165,6 +170,7 @@ final class HTTP2Connection: @unchecked Sendable {
             fail(error)
             phase = .closed
             session = nil
+            windowGrowth.end()
             wake(&senders)
             wake(&observers)
         }

@@ -4,7 +4,7 @@ package import Admission
 ///
 /// They protect against malicious peers without hindering normal ones.
 package struct HTTP2Limits: Sendable {
-    /// The flow-control window of each stream and of the connection; with 64 KiB, round trips limit a context upload.
+    /// The initial flow-control window of each stream and of the connection; `ReceiveWindow` enlarges it.
     package var windowBytes = 4 << 20
     /// The maximum size of a received message, the same as in BuildKit.
     package var messageBytesMax = 16 << 20
@@ -35,6 +35,10 @@ package struct HTTP2Limits: Sendable {
     /// A server closes a connection that has had no call for this long; nil for never.
     package var idleTimeout: Duration?
 
+    /// The bytes by which the windows of all connections may grow.
+    static let windowGrowth: ResourcePool = ResourcePool(of: "bytes of flow-control windows", capacity: 256 << 20)
+    /// A window grows to no more than this fraction of `memory`.
+    static let windowsPerShareMin: Int = 16
     /// The `headerBytesMax` of an untrusted client, because a list is charged only when it is complete.
     static let untrustedHeaderBytesMax = 64 << 10
     /// The memory of a call without its headers and messages: its tasks and their state.

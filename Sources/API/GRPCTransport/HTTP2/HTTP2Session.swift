@@ -162,6 +162,20 @@ final class HTTP2Session {
         if bytes > 0 { nghttp2_session_consume_connection(session, bytes) }
     }
 
+    /// The payload of the PINGs of `ReceiveWindow`; that of a shutdown is zeros.
+    private static let windowPing: [UInt8] = Array("window  ".utf8)
+
+    func sendWindowPing() { nghttp2_submit_ping(session, UInt8(NGHTTP2_FLAG_NONE.rawValue), Self.windowPing) }
+
+    /// Enlarges the windows of the connection and of all streams.
+    func setWindows(to bytes: Int) {
+        let flags: UInt8 = UInt8(NGHTTP2_FLAG_NONE.rawValue)
+        var setting: nghttp2_settings_entry = nghttp2_settings_entry(
+            settings_id: Int32(NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE.rawValue), value: UInt32(bytes))
+        nghttp2_submit_settings(session, flags, &setting, 1)
+        nghttp2_session_set_local_window_size(session, flags, 0, Int32(bytes))
+    }
+
     // MARK: Shutdown
 
     /// Announces the shutdown, and sends a PING to learn when the peer has read it.
@@ -261,7 +275,12 @@ extension HTTP2Session {
             if isLast { connection.receivedEnd(of: head.stream_id) }
         case NGHTTP2_DATA.rawValue: if isLast { connection.receivedEnd(of: head.stream_id) }
         case NGHTTP2_PING.rawValue:
-            if UInt32(head.flags) & NGHTTP2_FLAG_ACK.rawValue != 0 { connection.pingAcknowledged() }
+            guard UInt32(head.flags) & NGHTTP2_FLAG_ACK.rawValue != 0 else { break }
+            if frame.ping.opaque_data.0 == Self.windowPing[0] {
+                connection.windowPingAcknowledged()
+            } else {
+                connection.pingAcknowledged()
+            }
         case NGHTTP2_GOAWAY.rawValue: connection.receivedGoAway()
         default: break
         }
