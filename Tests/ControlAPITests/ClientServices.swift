@@ -329,7 +329,7 @@ final class DirectorySource: RegistrableRPCService, Moby_Filesync_V1_FileSync.St
         }
         return StreamingServerResponse { writer in
             try await DirectorySender(root: self.root, include: includes, exclude: excludes, resetsOwner: true).run(
-                packets: request.messages, send: { try await writer.write($0) })
+                packets: request.messages, send: { try await writer.write(contentsOf: $0) })
             return [:]
         }
     }

@@ -17,6 +17,8 @@ struct MemoryEnvironment: FrontendEnvironment {
             + #""rootfs":{"type":"layers","diff_ids":["sha256:\#(String(repeating: "a", count: 64))"]}}"#,
     ]
     var sessionID = ""
+    /// Called with the path of a file or the name of an image before it is read.
+    var willRead: @Sendable (String) async -> Void = { _ in }
     /// Directories that the client does not share.
     var missingLocals: Set<String> = []
     var buildPlatforms = [Platform(os: "linux", architecture: "amd64")]
@@ -50,6 +52,7 @@ struct MemoryEnvironment: FrontendEnvironment {
     }
 
     func readFile(_ path: String, bytesMax: Int?, in definition: Pb_Definition) async throws -> [UInt8]? {
+        await willRead(path)
         guard let bytes = definition.def.first else { return nil }
         let op = try DefinitionBuilder.decode([UInt8](bytes))
         let place = op.source.identifier.replacing("local://", with: "")
@@ -63,6 +66,7 @@ struct MemoryEnvironment: FrontendEnvironment {
     func resolveImage(
         _ reference: Reference, platform: Platform, resolveMode: String, logName: String
     ) async throws -> BaseImage {
+        await willRead(reference.description)
         switch replacements[reference.description] {
         case .image(let other):
             let found = try await resolveImage(

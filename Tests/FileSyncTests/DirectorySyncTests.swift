@@ -57,6 +57,14 @@ internal import Testing
         #expect(try target.listing() == source.listing())
     }
 
+    @Test(.timeLimit(.minutes(5)))
+    func `a context without new files costs one round trip`() async throws {
+        let (forward, backward) = (PacketWire(), PacketWire())
+        for packet in [.entry("a"), Fsutil_Types_Packet()] { forward.send(packet) }
+        try await DirectoryReceiver(into: ListSink()).run(packets: forward.packets) { backward.send($0) }
+        #expect(backward.sent.map(\.type) == [.packetFin] && !Task.isCancelled)
+    }
+
     @Test func `a stored digest is used until its file is rewritten, even with the same size and time`() async throws {
         let (source, cache) = (try TestTree(), try TestTree())
         func write(_ text: String) throws {

@@ -56,7 +56,10 @@ internal import Testing
         for packet in Self.sequences[index] { forward.send(packet) }
         forward.end()
         try? await DirectoryReceiver(into: ListSink()).run(packets: forward.packets) { backward.send($0) }
-        #expect(backward.count(of: .packetErr) == 1)
+        // Nothing is read after a complete transfer.
+        let isComplete =
+            Self.sequences[index].dropLast().last == Fsutil_Types_Packet() && backward.count(of: .packetFin) == 1
+        #expect(backward.count(of: .packetErr) == (isComplete ? 0 : 1))
     }
 
     @Test func `a sender that disconnects leaves no partial file`() async throws {
@@ -115,7 +118,7 @@ internal import Testing
             for id in requests { backward.send(.of(.packetReq, id: id)) }
             await #expect(throws: FileSyncError.self) {
                 // The requests are queued before the list is sent, so the one for id 1 is also too early.
-                try await DirectorySender(root: source.path).run(packets: backward.packets) { forward.send($0) }
+                try await DirectorySender(root: source.path).run(packets: backward.packets) { $0.forEach(forward.send) }
             }
             backward.end()
         }

@@ -35,7 +35,7 @@ struct Exchange {
         let (forward, backward) = (PacketWire(), PacketWire())
         async let sending: Void = {
             defer { forward.end() }
-            try await sender.run(packets: backward.packets) { forward.send($0) }
+            try await sender.run(packets: backward.packets) { $0.forEach(forward.send) }
         }()
         do {
             try await receiver.run(packets: forward.packets) { backward.send($0) }

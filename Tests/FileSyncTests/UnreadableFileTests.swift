@@ -43,7 +43,7 @@ internal import Testing
         let backward: PacketWire = PacketWire()
         defer { backward.end() }
         await #expect(throws: FileSyncError.self) {
-            try await sender.run(packets: backward.packets) { forward.send($0) }
+            try await sender.run(packets: backward.packets) { $0.forEach(forward.send) }
         }
         #expect(forward.count(of: .packetErr) == 1)
     }

@@ -40,7 +40,7 @@ struct CallTests {
                     answers += batch.map(\.last)
                 }
                 #expect(answers == requested)
-                await call.finish()
+                call.finish()
                 #expect(try await call.receive() == nil)
             }
             try await server.withBulkCall(.fail) { call in

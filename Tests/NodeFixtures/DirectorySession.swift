@@ -63,7 +63,7 @@ final class DirectorySession: ClientSession {
             : DirectorySender(root: directory, include: request.includePatterns)
         let sending = Task {
             defer { forward.continuation.finish() }
-            try await sender.run(packets: backward.stream) { forward.continuation.yield($0) }
+            try await sender.run(packets: backward.stream) { for packet in $0 { forward.continuation.yield(packet) } }
         }
         defer { sending.cancel() }
         let paths = Mutex<[String]>([])

@@ -14,10 +14,12 @@ internal import Transfer
 final class ContentHasher: Sendable {
     /// A larger file gets no digest, because the receiver's idle timeout could expire while a slow disk reads it.
     private static let fileBytesMax: Int64 = 16 << 30
-    /// A smaller tree is hashed in a few hundredths of a second, so its digests are not stored.
-    private static let storedBytesMin: Int64 = 64 << 20
+    /// A smaller tree is hashed in about a millisecond, so its digests are not stored.
+    private static let storedBytesMin: Int64 = 1 << 20
+    /// The number of bytes that take as long to hash as a file takes to open.
+    private static let fileCostBytes: Int64 = 4 << 10
     /// The number of trees whose digests are stored; the most recently written ones stay.
-    private static let treesMax = 32
+    private static let treesMax = 64
     /// The age of a ctime from which every change gives a new one; the coarsest file systems count in two seconds.
     private static let settledSeconds = 3
     /// The length of a file's version: its device, inode, size, ctime and mtime.
@@ -63,17 +65,27 @@ final class ContentHasher: Sendable {
     }
 
     private func digest(of entry: Fsutil_Types_Stat) throws -> Digest? {
-        let (now, file) = (time(nil), try root.openFile(entry.path))
-        guard let status = file.descriptor.status, status.isRegularFile, status.st_size == Int(entry.size) else {
-            return nil
+        let now: Int = time(nil)
+        guard var status = root.directory.status(of: entry.path) else { return nil }
+        var version: [UInt8] = Self.version(of: status)
+        var digest: Digest? = stored[version]
+        if digest == nil {
+            let file: OpenFile = try root.openFile(entry.path)
+            guard let opened = file.descriptor.status, opened.isRegularFile else { return nil }
+            status = opened
+            version = Self.version(of: opened)
+            digest = try file.contentDigest(size: entry.size)
         }
-        let version = (status.version + [status.st_mtim.tv_sec, status.st_mtim.tv_nsec]).withUnsafeBytes { Array($0) }
-        let digest = try stored[version] ?? file.contentDigest(size: entry.size)
-        state.withLock { state in
-            state.bytes += entry.size
+        guard status.st_size == Int(entry.size) else { return nil }
+        state.withLock { [status, version, digest] state in
+            state.bytes += entry.size + Self.fileCostBytes
             if status.st_ctim.tv_sec <= now - Self.settledSeconds { state.digests[version] = digest }
         }
         return digest
+    }
+
+    private static func version(of status: stat) -> [UInt8] {
+        (status.version + [status.st_mtim.tv_sec, status.st_mtim.tv_nsec]).withUnsafeBytes { Array($0) }
     }
 
     /// Stores the digests if that is worthwhile; a failure only makes the next transfer slower.

@@ -24,6 +24,8 @@ package struct DirectoryReceiver: Sendable {
     private let makeTarget: @Sendable () throws -> any ReceiverTarget
     /// Whether a file that the sender cannot open is an error; the protocol sends it as empty.
     private let requiresContent: Bool
+    /// Whether it waits a round trip for the sender's last packet, which carries nothing.
+    private let awaitsReply: Bool
 
     /// Creates a receiver that makes the existing directory `root` match the tree; `merging` keeps unlisted entries.
     ///
@@ -33,6 +35,7 @@ package struct DirectoryReceiver: Sendable {
     package init(root: String, merging: Bool = false, ownership: Ownership = .asSent) {
         makeTarget = { ReceivedTree(root: try .openRoot(root), isMerging: merging, ownership: ownership) }
         requiresContent = false
+        awaitsReply = true
     }
 
     /// Creates a receiver for the build context of a request.
@@ -48,6 +51,7 @@ package struct DirectoryReceiver: Sendable {
     /// If `wanted` has patterns, `sink` gets only the matching entries, and the full list as `.fsutil-metadata`.
     package init(into sink: any DirectorySink, wanted: [String]? = nil, requiresContent: Bool = false) {
         self.requiresContent = requiresContent
+        awaitsReply = false
         makeTarget = { ReceivedList(sink: sink, filter: try wanted.map { try MetadataOnlyFilter(wanting: $0) }) }
     }
 
@@ -111,6 +115,7 @@ package struct DirectoryReceiver: Sendable {
                 for id in try await target.finish() { window.enqueue(id) }
                 isFinished = window.isEmpty
                 if isFinished { try await send(.finish) }
+                if isFinished, !awaitsReply { return }
             }
             while let id = window.next() { try await send(.request(id)) }
         }

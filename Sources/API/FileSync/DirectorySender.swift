@@ -14,6 +14,10 @@ package struct DirectorySender: Sendable {
     package static let concurrentFilesMax = 4
     /// Bytes of content in one packet.
     package static let chunkBytes = 32 * 1_024
+    /// A batch is sent when it has this many bytes, or before the sender waits.
+    private static let batchBytesMin: Int = 128 << 10
+    /// What a packet counts in addition to its names and content.
+    private static let packetBytes: Int = 128
     /// Entries listed between two rounds of content, so that the list stays ahead.
     private static let entriesPerRound = 32
     /// The entries whose files are hashed together, unless fewer already have `hashedBytesMax` bytes.
@@ -58,17 +62,19 @@ package struct DirectorySender: Sendable {
 
     /// Serves one receiver until it has everything it requested.
     ///
-    /// `send` is never called concurrently. `progress` receives the bytes of content sent so far. Local errors are
+    /// `send` gets batches of packets, and is never called concurrently. `progress` receives the bytes of content sent so far. Local errors are
     /// reported to the receiver before they are thrown.
     package func run<Packets: AsyncSequence & Sendable>(
-        packets: Packets, send: @escaping @Sendable (Packet) async throws -> Void,
+        packets: Packets, send: @escaping @Sendable ([Packet]) async throws -> Void,
         progress: @escaping @Sendable (Int64) -> Void = { _ in }
     ) async throws where Packets.Element == Packet {
         let requests = RequestQueue()
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask { await Self.read(packets, into: requests) }
             defer { group.cancelAll() }
-            try await FileSyncError.reporting(to: send) { try await sendAll(requests, send: send, progress: progress) }
+            try await FileSyncError.reporting(to: { try await send([$0]) }) {
+                try await sendAll(requests, send: send, progress: progress)
+            }
         }
     }
 
@@ -90,7 +96,7 @@ package struct DirectorySender: Sendable {
     }
 
     private func sendAll(
-        _ requests: RequestQueue, send: (Packet) async throws -> Void, progress: (Int64) -> Void
+        _ requests: RequestQueue, send: ([Packet]) async throws -> Void, progress: (Int64) -> Void
     ) async throws {
         let handle = try DirectoryHandle.openRoot(root)
         var included: [String] = includes
@@ -106,23 +112,44 @@ package struct DirectorySender: Sendable {
         var files: [Content] = []
         var isFinished = false
         var sent: Int64 = 0
+        var (batch, batchBytes): ([Packet], Int) = ([], 0)
+        func flush() async throws {
+            guard !batch.isEmpty else { return }
+            try await send(exchange(&batch, with: []))
+            batchBytes = 0
+            progress(sent)
+        }
+        func add(_ packet: Packet) async throws {
+            batch.append(packet)
+            batchBytes += Self.packetBytes + packet.data.count
+            if packet.hasStat {
+                batchBytes += packet.stat.xattrs.reduce(packet.stat.path.utf8.count + packet.stat.linkname.utf8.count) {
+                    $0 + $1.key.utf8.count + $1.value.count
+                }
+            }
+            if batchBytes >= Self.batchBytesMin { try await flush() }
+        }
         while true {
             try Task.checkCancellation()
-            if !list.isComplete { try await list.sendNext(requests, send) }
+            if !list.isComplete {
+                try await list.sendNext(requests, add)
+                // Hashing the next files may take long.
+                if list.hasher != nil { try await flush() }
+            }
             while files.count < Self.concurrentFilesMax, !isFinished, let item = try requests.poll() {
                 take(item, handle, &files, &isFinished)
             }
             if files.isEmpty, list.isComplete {
-                if isFinished { return try await send(.finish) }
+                try await flush()
+                if isFinished { return try await send([.finish]) }
                 take(try await requests.next(), handle, &files, &isFinished)
             }
             for index in files.indices.reversed() {
                 let chunk = try files[index].file?.read(upTo: Self.chunkBytes) ?? []
-                try await send(.content(id: files[index].id, chunk))
                 sent += Int64(chunk.count)
+                try await add(.content(id: files[index].id, chunk))
                 if chunk.isEmpty { files.remove(at: index) }
             }
-            progress(sent)
         }
     }
 

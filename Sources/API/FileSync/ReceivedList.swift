@@ -17,6 +17,7 @@ final class ReceivedList: ReceiverTarget {
     /// The index of each requested file, by id.
     private var requested: [UInt32: Int] = [:]
     private var lastPath = ""
+    private var lastParent: [UInt8] = []
     private var metadataBytes = 0
 
     init(sink: any DirectorySink, filter: MetadataOnlyFilter?) {
@@ -33,9 +34,11 @@ final class ReceivedList: ReceiverTarget {
             lastPath = entry.path
             let (path, mode) = (Array(entry.path.utf8), GoFileMode.toStat(entry.mode))
             let parent = LayerEntry.parent(of: path)
-            guard parent.isEmpty || indices[parent].map({ entries[$0].kind }) == .directory else {
+            guard parent.isEmpty || parent == lastParent || indices[parent].map({ entries[$0].kind }) == .directory
+            else {
                 throw FileSyncError.protocolViolation("\(entry.path) is listed without its directory")
             }
+            lastParent = parent
             var listed = ListedEntry(
                 path: path, kind: try kind(of: entry, type: mode & S_IFMT, digest), mode: UInt16(mode & 0o7777),
                 modified: entry.modTime)

@@ -9,7 +9,10 @@ package enum SyncPath {
 
     /// Whether `left` comes before `right` when `/` sorts below every other byte.
     package static func precedes(_ left: String, _ right: String) -> Bool {
-        left.utf8.lexicographicallyPrecedes(right.utf8) { rank($0) < rank($1) }
+        var (left, right): (String, String) = (left, right)
+        return left.withUTF8 { left in
+            right.withUTF8 { right in left.lexicographicallyPrecedes(right) { rank($0) < rank($1) } }
+        }
     }
 
     private static func rank(_ byte: UInt8) -> Int { byte == UInt8(ascii: "/") ? -1 : Int(byte) }
@@ -20,11 +23,18 @@ package enum SyncPath {
             throw .protocolViolation("a path has \(path.utf8.count) bytes, not 1 to \(bytesMax)")
         }
         // As a `Character`, a slash would merge with a combining mark after it.
-        for component in Array(path.utf8).split(separator: UInt8(ascii: "/"), omittingEmptySubsequences: false) {
-            // The prefixes of ".." are "", "." and "..".
-            guard !"..".utf8.starts(with: component), !component.contains(0), component.count <= componentBytesMax
-            else { throw .protocolViolation("path \"\(path)\" is not a clean relative path") }
+        var text: String = path
+        let isClean: Bool = text.withUTF8 { bytes in
+            var start: Int = 0
+            for end in 0...bytes.count where end == bytes.count || bytes[end] == UInt8(ascii: "/") {
+                // This is true of "", "." and "..".
+                let isDots: Bool = end - start <= 2 && bytes[start..<end].allSatisfy { $0 == UInt8(ascii: ".") }
+                guard !isDots, end - start <= componentBytesMax else { return false }
+                start = end + 1
+            }
+            return !bytes.contains(0)
         }
+        guard isClean else { throw .protocolViolation("path \"\(path)\" is not a clean relative path") }
     }
 
     /// The directory part (empty for the root) and the last component.

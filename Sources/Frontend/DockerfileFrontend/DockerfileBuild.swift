@@ -66,7 +66,9 @@ package struct DockerfileBuild {
             error.source = loaded.dockerfile
             error = selected?.fallback(after: error) ?? error
             // A frontend image would build as if the rules that it cannot read were not there.
-            if case .frontendImage = error.code, let ignore = loaded.ignoreFileError, ignore.code == .unreadableFile {
+            if case .frontendImage = error.code, let ignore = try await loader.excludes(of: loaded).error,
+                ignore.code == .unreadableFile
+            {
                 throw ignore
             }
             throw error
@@ -152,6 +154,7 @@ package struct DockerfileBuild {
     private func convert(
         _ wanted: [Platform], _ linter: inout Linter
     ) async throws -> (output: FrontendOutput, last: PlatformConversion) {
+        let (loader, loaded): (ContextLoader, ContextLoader.Loaded) = (self.loader, self.loaded)
         let read = try LineReader(loaded.dockerfile.text())
         let file = try ParsedDockerfile(read, &linter)
         let platforms = wanted.isEmpty ? [loader.environment.buildPlatforms.first ?? .host] : wanted
@@ -160,14 +163,19 @@ package struct DockerfileBuild {
             file: file, loader: loader, loaded: loaded, target: platforms[0],
             isImplicitTarget: wanted.isEmpty, linter: linter, images: ResolvedImages())
         defer { linter = conversion.draft.linter }
-        output.results.append(try await conversion.convert())
+        // The client answers while the registries do.
+        async let reading: ContextLoader.Excludes = loader.excludes(of: loaded)
+        let epoch: Int64? = try await conversion.prepare()
+        let excludes: ContextLoader.Excludes = try await reading
+        output.results.append(try conversion.convert(excludes, epoch: epoch))
         for platform in platforms.dropFirst() {
             var silent = conversion.draft.linter
             silent.isSilent = true
             var other = PlatformConversion(
                 file: file, loader: loader, loaded: loaded, target: platform,
                 isImplicitTarget: false, linter: silent, images: conversion.images)
-            output.results.append(try await other.convert())
+            let epoch: Int64? = try await other.prepare()
+            output.results.append(try other.convert(excludes, epoch: epoch))
             conversion.images = other.images
         }
         output.describeResults()

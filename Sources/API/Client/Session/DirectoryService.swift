@@ -28,9 +28,9 @@ struct DirectoryService: Moby_Filesync_V1_FileSync.ServiceProtocol {
         let check = detachment?.check(of: directory, request: [[name]] + patterns) ?? contexts?.check(of: metadata)
         return StreamingServerResponse { writer in
             do {
-                try await sender.run(packets: request.messages) { packet in
-                    try check?(packet)
-                    try await writer.write(packet)
+                try await sender.run(packets: request.messages) { packets in
+                    for packet in packets { try check?(packet) }
+                    try await writer.write(contentsOf: packets)
                 }
             } catch let error as FileSyncError {
                 throw RPCError(code: .unknown, message: error.description)

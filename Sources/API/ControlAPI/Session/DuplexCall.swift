@@ -20,9 +20,11 @@ struct DuplexCall<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Messag
     /// Writes a message, waiting for flow control.
     ///
     /// Throws if the peer has ended the call; its status has the reason.
-    func send(_ message: Request) async throws {
+    func send(_ message: Request) async throws { try await send([message]) }
+
+    func send(_ messages: [Request]) async throws {
         do {
-            try await writer.write(message)
+            try await writer.write(contentsOf: messages)
         } catch {
             throw StreamClosed(cause: error)
         }
@@ -103,4 +105,22 @@ struct ChunkingSink: ByteSink {
             rest = rest.dropFirst(pieceBytesMax)
         }
     }
+}
+
+/// Joins small writes, such as the headers and files of an archive, into full messages.
+final class BufferedSink: ByteSink {
+    private let sink: ChunkingSink
+    private let buffer: Mutex<[UInt8]> = Mutex([])
+
+    init(_ sink: ChunkingSink) { self.sink = sink }
+
+    func write(_ bytes: [UInt8]) async throws {
+        let count: Int = buffer.withLock { buffer in
+            if buffer.isEmpty { buffer = bytes } else { buffer += bytes }
+            return buffer.count
+        }
+        if count >= sink.pieceBytesMax * 3 / 4 { try await flush() }
+    }
+
+    func flush() async throws { try await sink.write(buffer.withLock { exchange(&$0, with: []) }) }
 }

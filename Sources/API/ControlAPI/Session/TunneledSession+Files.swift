@@ -6,6 +6,7 @@ internal import GoFormats
 package import Interfaces
 internal import Protos
 internal import SwiftProtobuf
+internal import Synchronization
 internal import Tasks
 
 /// File transfers from and to the client.
@@ -27,8 +28,8 @@ extension TunneledSession {
                     let packets = PacketCall(call, recordActivity: recordActivity)
                     do {
                         try await receiver.run(packets: packets, send: packets.send, progress: progress)
-                        // The client's FIN is the last packet; the stream's status after it is irrelevant.
-                        await call.finish()
+                        await packets.flush()
+                        call.finish()
                     } catch {
                         await packets.flush()
                         throw error
@@ -49,10 +50,12 @@ extension TunneledSession {
                 Moby_Filesync_V1_FileSend.Method.DiffCopy.descriptor, on: self,
                 metadata: SyncMetadata.of(exporter: index, metadata)
             ) { call in
-                try await write(
+                let sink: BufferedSink = BufferedSink(
                     ChunkingSink(pieceBytesMax: Self.pieceBytesMax) { piece in
                         try await call.send(.with { $0.data = Data(piece) })
                     })
+                try await write(sink)
+                try await sink.flush()
             }
         }
     }
@@ -70,16 +73,16 @@ extension TunneledSession {
         try await exportDirectory(exporter: index, metadata: metadata) { call in
             try await withThrowingTaskGroup(of: Bool.self) { group in
                 group.addTask {
-                    while let packet = try await call.receive() {
-                        try await sender.write(packet.serializedBytes())
+                    while let packets = try await call.responses.takeAll() {
+                        try await sender.write(PacketBatch.encoded(packets))
                         // No packet follows these, and the client closes its side only after ours.
-                        if packet.type == .packetFin || packet.type == .packetErr { break }
+                        if packets.contains(where: { $0.type == .packetFin || $0.type == .packetErr }) { break }
                     }
                     return false
                 }
                 group.addTask {
                     while let bytes = try await sender.read() {
-                        try await call.send(Fsutil_Types_Packet(serializedBytes: bytes))
+                        try await call.send(PacketBatch.decoded(bytes))
                     }
                     return true
                 }
@@ -108,18 +111,23 @@ extension TunneledSession {
     }
 }
 
-/// Sends directories in the fsutil protocol, over a stream with one packet per chunk.
+/// Sends directories in the fsutil protocol, over a stream with one `PacketBatch` per chunk.
 package struct FSUtilTreeSender: TreeSender {
     package init() {}
 
     package func send(
         _ directory: SentDirectory, to client: any ByteDuplex, progress: @escaping @Sendable (Int64) -> Void
     ) async throws {
-        let packets = AsyncThrowingStream {
-            try await client.read().map { try Fsutil_Types_Packet(serializedBytes: $0) }
+        let unread: Mutex<ArraySlice<Fsutil_Types_Packet>> = Mutex([])
+        let packets = AsyncThrowingStream<Fsutil_Types_Packet, any Error> {
+            while unread.withLock(\.isEmpty), let bytes = try await client.read() {
+                let batch: [Fsutil_Types_Packet] = try PacketBatch.decoded(bytes)
+                unread.withLock { $0 = batch[...] }
+            }
+            return unread.withLock { $0.popFirst() }
         }
         try await DirectorySender(root: directory.path, times: directory.times).run(
-            packets: packets, send: { try await client.write($0.serializedBytes()) }, progress: progress)
+            packets: packets, send: { try await client.write(PacketBatch.encoded($0)) }, progress: progress)
     }
 }
 

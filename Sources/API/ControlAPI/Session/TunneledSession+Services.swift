@@ -64,6 +64,10 @@ extension TunneledSession {
     }
 
     func credentials(forHost host: String) async throws -> RegistryCredentials? {
+        try await recentCredentials.answer(for: host) { try await askForCredentials(host) }
+    }
+
+    private func askForCredentials(_ host: String) async throws -> RegistryCredentials? {
         guard serves("/moby.filesync.v1.Auth/Credentials") else { return nil }
         return try await translatingErrors(returning: nil, for: [.unimplemented]) {
             let answer: Moby_Filesync_V1_CredentialsResponse = try await answer(
@@ -83,6 +87,10 @@ extension TunneledSession {
 
     /// Returns the client's key for a host; nil if it fetches no tokens, as with `BUILDKIT_NO_CLIENT_TOKEN`.
     private func tokenAuthority(forHost host: String) async throws -> Digest? {
+        try await recentAuthorities.answer(for: host) { try await askForTokenAuthority(host) }
+    }
+
+    private func askForTokenAuthority(_ host: String) async throws -> Digest? {
         guard serves("/moby.filesync.v1.Auth/GetTokenAuthority") else { return nil }
         return try await translatingErrors(returning: nil, for: Self.withoutService) {
             let message: Moby_Filesync_V1_GetTokenAuthorityRequest = .with {

@@ -16,7 +16,7 @@ internal import Tasks
 final class TunneledSession: ClientSession {
     typealias Message = Moby_Buildkit_V1_BytesMessage
 
-    /// The flow-control window inside the tunnel; Go also uses 1 MiB.
+    /// The initial flow-control window inside the tunnel.
     private static let windowBytes = 1 << 20
     /// BuildKit's size limit for a secret.
     static let secretBytesMax = 500 << 10
@@ -34,6 +34,8 @@ final class TunneledSession: ClientSession {
     let client: GRPCClient<HTTP2ClientTransport>
     /// The responses to `pin`, by the hash of the name.
     let pins = Mutex<[Digest: String]>([:])
+    let recentCredentials: RecentAnswers<RegistryCredentials?> = RecentAnswers()
+    let recentAuthorities: RecentAnswers<Digest?> = RecentAnswers()
     /// The token servers that the client cannot reach, so that it waits for each only once.
     let unreachableRealms: Mutex<Set<String>> = Mutex([])
     private let closed = Promise<SessionError>()

@@ -37,9 +37,6 @@ package struct BulkCall: Sendable {
         return nil
     }
 
-    /// Ends the request and waits for the call to end, ignoring its status and any remaining messages.
-    package func finish() async {
-        connection.finish(state)
-        while (try? await receive()) != nil {}
-    }
+    /// Ends the request, and lets the peer end the call in its own time; its status and further messages are ignored.
+    package func finish() { connection.finish(state) }
 }

@@ -15,6 +15,9 @@ struct ResponseWriter: ClosableRPCWriterProtocol {
     }
 
     func write(contentsOf parts: some Sequence<RPCResponsePart<[UInt8]>>) async throws {
+        let parts: [RPCResponsePart<[UInt8]>] = Array(parts)
+        let messages: [[UInt8]] = parts.compactMap { if case .message(let bytes) = $0 { bytes } else { nil } }
+        guard messages.count < parts.count else { return try await connection.send(messages, on: state) }
         for part in parts { try await write(part) }
     }
 
@@ -51,6 +54,9 @@ struct RequestWriter: ClosableRPCWriterProtocol {
     }
 
     func write(contentsOf parts: some Sequence<RPCRequestPart<[UInt8]>>) async throws {
+        let parts: [RPCRequestPart<[UInt8]>] = Array(parts)
+        let messages: [[UInt8]] = parts.compactMap { if case .message(let bytes) = $0 { bytes } else { nil } }
+        guard messages.count < parts.count else { return try await connection.send(messages, on: state) }
         for part in parts { try await write(part) }
     }
 

@@ -69,14 +69,14 @@ package final class HTTP2ClientTransport: ClientTransport {
             stream, ClientContext(descriptor: descriptor, remotePeer: authority, localPeer: "peerbuild"))
     }
 
-    /// Opens a bidirectional streaming call for `body`, and cancels it if it is still active afterwards.
+    /// Opens a bidirectional streaming call for `body`, and cancels it afterwards unless `body` has finished it.
     ///
     /// - Throws: `RPCError` if the connection accepts no calls, and the errors of `body`.
     package func withBulkCall<Value>(
         _ method: MethodDescriptor, metadata: Metadata, _ body: (BulkCall) async throws -> Value
     ) async throws -> Value {
         let state = CallState(messageBytesMax: connection.limits.messageBytesMax)
-        defer { connection.leave(state) }
+        defer { if !connection.locked({ state.isFinished }) { connection.leave(state) } }
         try await requestWriter(state, method).write(.metadata(metadata))
         return try await body(BulkCall(connection: connection, state: state))
     }

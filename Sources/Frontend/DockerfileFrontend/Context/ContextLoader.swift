@@ -10,9 +10,15 @@ struct ContextLoader {
         /// The vertex that read the Dockerfile, to which warnings are attached.
         var vertex: Digest
         var context: ContextSource
-        var excludes: [String]
+        /// The patterns of the Dockerfile's own ignore file, if it has one.
+        var ownExcludes: [String]?
+    }
+
+    /// The patterns that the main context omits.
+    struct Excludes: Sendable {
+        var patterns: [String] = []
         /// The error from reading the ignore file; reported only if the build uses the context.
-        var ignoreFileError: DockerfileError?
+        var error: DockerfileError?
     }
 
     var options: DockerfileOptions
@@ -25,19 +31,22 @@ struct ContextLoader {
     func load() async throws -> Loaded {
         let context = try await mainContext()
         let (dockerfile, vertex, ownIgnore) = try await readDockerfile(context)
-        var loaded = Loaded(dockerfile: dockerfile, vertex: vertex, context: context, excludes: [])
-        if let ownIgnore {
-            loaded.excludes = try IgnoreFile.patterns(ownIgnore, named: ownIgnoreFilename)
-        } else if case .local(let name) = context {
-            do {
-                loaded.excludes = try await readIgnoreFile(
-                    local: name, label: "[internal] load .dockerignore", hint: name)
-            } catch let error where !(error is CancellationError) {
-                // Defer the error, because many builds have no context.
-                loaded.ignoreFileError = error as? DockerfileError ?? DockerfileError(.fileNotFound, "\(error)")
-            }
+        let ownExcludes: [String]? = try ownIgnore.map { try IgnoreFile.patterns($0, named: ownIgnoreFilename) }
+        return Loaded(dockerfile: dockerfile, vertex: vertex, context: context, ownExcludes: ownExcludes)
+    }
+
+    /// Reads the `.dockerignore` of the main context, unless the Dockerfile has its own.
+    func excludes(of loaded: Loaded) async throws -> Excludes {
+        guard loaded.ownExcludes == nil, case .local(let name) = loaded.context else {
+            return Excludes(patterns: loaded.ownExcludes ?? [])
         }
-        return loaded
+        do {
+            return Excludes(
+                patterns: try await readIgnoreFile(local: name, label: "[internal] load .dockerignore", hint: name))
+        } catch let error where !(error is CancellationError) {
+            // Defer the error, because many builds have no context.
+            return Excludes(error: error as? DockerfileError ?? DockerfileError(.fileNotFound, "\(error)"))
+        }
     }
 
     /// Returns the patterns of a local directory's `.dockerignore`; empty if it has none.

@@ -4,7 +4,7 @@ internal import OCI
 
 /// Converts a parsed Dockerfile to the LLB of one target platform.
 ///
-/// First `loadBases` resolves the images of the required stages. Then `StageConversion` converts the instructions,
+/// First `prepare` resolves the images of the required stages. Then `StageConversion` converts the instructions,
 /// without I/O.
 struct PlatformConversion {
     private let file: ParsedDockerfile
@@ -20,6 +20,7 @@ struct PlatformConversion {
     var draft: LLBDraft
     var stages: StageGraph
     private var globals: GlobalArguments
+    private var contextEdge: DefinitionBuilder.Edge?
 
     init(
         file: ParsedDockerfile, loader: ContextLoader, loaded: ContextLoader.Loaded, target: Platform,
@@ -38,8 +39,9 @@ struct PlatformConversion {
             file, options, build: loader.environment.buildPlatforms.first ?? .host, target: target)
     }
 
-    mutating func convert() async throws -> FrontendOutput.PlatformResult {
-        let context = try addContext()
+    /// Finds the stages and their bases; returns the `SOURCE_DATE_EPOCH` for `convert`.
+    mutating func prepare() async throws -> Int64? {
+        contextEdge = try addContext()
         try globals.read(file, &draft.linter)
         let epoch = try await SourceDateEpoch(
             file: file, loader: loader, context: loaded.context, globals: globals, target: target
@@ -49,6 +51,15 @@ struct PlatformConversion {
         try stages.add(file.stages, FromResolver(globals: globals, options: options), &draft.linter)
         try stages.findTarget(options.target)
         try await loadBases()
+        return epoch
+    }
+
+    mutating func convert(_ excludes: ContextLoader.Excludes, epoch: Int64?) throws -> FrontendOutput.PlatformResult {
+        if let contextEdge, !excludes.patterns.isEmpty, loaded.context.isLocal {
+            draft.builder.updateSource(contextEdge) { $0["local.excludepatterns"] = excludes.patterns.json.text }
+        }
+        let context: BuildContext = BuildContext(
+            edge: contextEdge, isLocal: loaded.context.isLocal, excludes: excludes.patterns, failure: excludes.error)
         try convertStages(context, epoch)
         return try result(context, epoch)
     }
@@ -62,9 +73,9 @@ struct PlatformConversion {
         return result
     }
 
-    private mutating func addContext() throws -> BuildContext {
+    private mutating func addContext() throws -> DefinitionBuilder.Edge? {
         var edge = try loaded.context.add(
-            to: &draft.builder, name: "[internal] load build context", hint: "context", excludes: loaded.excludes,
+            to: &draft.builder, name: "[internal] load build context", hint: "context", excludes: [],
             sessionID: loaded.context.isLocal ? loader.sessionID(for: "context") : loader.environment.sessionID)
         if !loaded.context.isLocal, let directory = options.attributes["contextsubdir"], !directory.isEmpty {
             var copy = Pb_FileActionCopy(from: GoPath.rooted(directory), to: "/")
@@ -72,8 +83,7 @@ struct PlatformConversion {
             edge = draft.builder.addFile(
                 [.copy(copy, source: edge)], over: nil, metadata: .named("[internal] load build context"))
         }
-        return BuildContext(
-            edge: edge, isLocal: loaded.context.isLocal, excludes: loaded.excludes, failure: loaded.ignoreFileError)
+        return edge
     }
 
     private mutating func convertStages(_ context: BuildContext, _ epoch: Int64?) throws(DockerfileError) {

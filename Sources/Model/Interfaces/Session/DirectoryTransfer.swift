@@ -100,7 +100,7 @@ package struct SentDirectory: Sendable, Hashable {
     }
 }
 
-/// Sends a directory from a node other than the coordinator, one packet per write; see `relayDirectory`.
+/// Sends a directory from a node other than the coordinator, with several packets per write; see `relayDirectory`.
 package protocol TreeSender: Sendable {
     func send(
         _ directory: SentDirectory, to client: any ByteDuplex, progress: @escaping @Sendable (_ bytes: Int64) -> Void
