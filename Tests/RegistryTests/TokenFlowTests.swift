@@ -48,6 +48,38 @@ import Testing
         try await server.stop()
     }
 
+    @Test func `the next client gets no second challenge, and never the token of the first`() async throws {
+        let issued = Mutex(0)
+        let server = try await LoopbackHTTPServer.start { request in
+            guard request.target.hasPrefix("/token") else {
+                return request.header("Authorization") == nil ? Self.challenge(request) : Response(200, body: Self.body)
+            }
+            issued.withLock { $0 += 1 }
+            return Self.token("\(issued.withLock(\.self))")
+        }
+        for _ in 0..<2 { #expect(try await Self.repository(server, client).readBlob(blob) == Self.body) }
+        let headers = server.requests.filter { !$0.target.hasPrefix("/token") }.map { $0.header("Authorization") }
+        #expect(headers == [nil, "Bearer 1", "Bearer 2"])
+        try await server.stop()
+    }
+
+    @Test func `a registry that has replaced its token server is asked again`() async throws {
+        let realm = Mutex("/token1")
+        let server = try await LoopbackHTTPServer.start { request in
+            let current = realm.withLock(\.self)
+            if request.target.hasPrefix("/token") {
+                return request.target.hasPrefix(current) ? Self.token(current) : Response(404)
+            }
+            guard request.header("Authorization") != "Bearer " + current else { return Response(200, body: Self.body) }
+            return Self.challenge(request, realm: "http://\(request.header("Host") ?? "")\(current)")
+        }
+        for next in ["/token1", "/token2"] {
+            realm.withLock { $0 = next }
+            #expect(try await Self.repository(server, client).readBlob(blob) == Self.body)
+        }
+        try await server.stop()
+    }
+
     @Test func `a revoked token is replaced, and retries end if the registry rejects all tokens`() async throws {
         let issued = Mutex(0)
         let valid = Mutex(1)

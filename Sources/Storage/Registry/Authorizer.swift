@@ -1,7 +1,6 @@
 internal import HTTP
 internal import Interfaces
 internal import OCI
-internal import Synchronization
 
 /// Answers the authentication challenges of registries for one user of one repository.
 ///
@@ -44,32 +43,40 @@ actor Authorizer {
 
     let credentials: any CredentialSource
     private let transport: HTTPTransport
-    private let basicHosts: BasicAuthHosts
+    private let challenges: KnownChallenges
     /// By host: the method that last produced a header, which saves a 401 for other scopes.
     private var methods: [String: Method] = [:]
     /// By host and scopes of the target.
     private var grants: [[String]: Grant] = [:]
 
-    init(credentials: any CredentialSource, transport: HTTPTransport, basicHosts: BasicAuthHosts) {
+    init(credentials: any CredentialSource, transport: HTTPTransport, challenges: KnownChallenges) {
         self.credentials = credentials
         self.transport = transport
-        self.basicHosts = basicHosts
+        self.challenges = challenges
     }
 
     /// Returns the hashes under which a `RecordingCredentials` could record the client's access to a host.
     func credentialHashes(forHost host: String) async throws -> [CredentialsHash] {
         var fingerprints: [Digest?] = [try await credentials.loginFingerprint(forHost: host)]
-        if basicHosts.contains(host) {
+        if challenges.usesBasic(host) {
             fingerprints.append(try await credentials.credentials(forHost: host)?.fingerprint(forHost: host))
         }
         return fingerprints.compactMap { $0.map(CredentialsHash.init) }
     }
 
-    /// The header for the first attempt of a request; nil until the host has sent a challenge.
+    /// The header for the first attempt of a request; nil until the host has sent a challenge to this node.
     func grant(for target: RequestTarget) async throws -> Grant? {
         let known = grants[Self.key(target)]
         if let known, known.expires.map({ $0 > .now }) ?? true { return known }
-        guard let method = known?.method ?? methods[target.endpoint.host] else { return nil }
+        guard let method = known?.method ?? methods[target.endpoint.host] else {
+            guard let expected = challenges[challengeKey(target)] else { return nil }
+            do { return try await obtain(expected, for: target) } catch {
+                try Task.checkCancellation()
+                // The registry may have another token server by now.
+                challenges[challengeKey(target)] = nil
+                return nil
+            }
+        }
         guard var request = method.request else { return try await obtain([.basic], for: target) }
         if known == nil { request.scopes = Self.merged(target.scopes) }
         return try await obtain(Self.methods(for: request, after: method), for: target)
@@ -94,13 +101,18 @@ actor Authorizer {
             if rejected?.method == .loginToken(request), tried.contains(.loginToken(request)) { return nil }
             candidates = Self.methods(for: request, after: rejected?.method)
         } else if challenges.contains(where: { $0.scheme == "basic" }) {
-            basicHosts.insert(target.endpoint.host)
+            self.challenges.recordBasic(target.endpoint.host)
             candidates = [.basic]
         }
+        if rejected == nil, !candidates.isEmpty { self.challenges[challengeKey(target)] = candidates }
         candidates.removeAll(where: tried.contains)
         guard let grant = try await obtain(candidates, for: target) else { return nil }
         tried.formUnion(candidates.prefix { $0 != grant.method } + [grant.method])
         return grant
+    }
+
+    private func challengeKey(_ target: RequestTarget) -> KnownChallenges.Key {
+        KnownChallenges.Key(endpoint: target.endpoint, scopes: target.scopes, mayUseKeyPairs: transport.mayUseKeyPairs)
     }
 
     private static func key(_ target: RequestTarget) -> [String] { [target.endpoint.host] + target.scopes }
@@ -185,24 +197,5 @@ actor Authorizer {
         // Renewed early, so that it does not expire during a request.
         let expires = ContinuousClock.now + Duration.seconds(min(seconds, Self.lifetimeSecondsMax)) * 0.9
         return Grant(header: "Bearer " + token.text, method: method, expires: expires, isAnonymous: isAnonymous)
-    }
-}
-
-/// The hosts that have asked this node for Basic authentication, and so accept no token in place of a password.
-final class BasicAuthHosts: Sendable {
-    /// Clients choose the hosts.
-    ///
-    /// A forgotten one is learned again with its next challenge.
-    private static let countMax: Int = 1024
-
-    private let hosts: Mutex<Set<String>> = Mutex([])
-
-    func contains(_ host: String) -> Bool { hosts.withLock { $0.contains(host) } }
-
-    func insert(_ host: String) {
-        hosts.withLock { hosts in
-            if hosts.count >= Self.countMax { hosts.removeFirst() }
-            hosts.insert(host)
-        }
     }
 }

@@ -10,7 +10,7 @@ package final class RegistryClient: Sendable {
     private let configuration: RegistryConfiguration
     private let client: HTTPClient
     private let logger: Logger
-    private let basicHosts: BasicAuthHosts = BasicAuthHosts()
+    private let challenges: KnownChallenges = KnownChallenges()
     private let mirrorWarnings: MirrorWarnings = MirrorWarnings()
 
     package init(configuration: RegistryConfiguration, logger: Logger) {
@@ -66,7 +66,7 @@ package final class RegistryClient: Sendable {
         }
         return Repository(
             reference: reference, configuration: configuration, transport: transport,
-            authorizer: Authorizer(credentials: credentials, transport: transport, basicHosts: basicHosts),
+            authorizer: Authorizer(credentials: credentials, transport: transport, challenges: challenges),
             mirrorWarnings: mirrorWarnings, logger: logger)
     }
 

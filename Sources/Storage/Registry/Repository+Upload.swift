@@ -126,14 +126,17 @@ extension Repository {
     /// Pushes a manifest or index under `name`, which is a tag or its digest.
     ///
     /// Nothing is written if the name already has this manifest, because a registry with immutable tags would reject
-    /// that. Each attempt to write a tag needs the presence of the client.
-    package func putManifest(_ bytes: [UInt8], mediaType: String, as name: String) async throws {
+    /// that. Each attempt to write a tag needs the presence of the client. The write waits for `ready`.
+    package func putManifest(
+        _ bytes: [UInt8], mediaType: String, as name: String, after ready: @Sendable () async throws -> Void = {}
+    ) async throws {
         let target = pushTarget(reference.name + (name.hasPrefix("sha256:") ? "@" : ":") + name)
         try await retrying { [self] in
             let accept = [("Accept", Self.manifestTypes)]
             let existing = try await send("HEAD", "manifests/" + name, to: target, headers: accept)
             if existing.retryReason != nil { throw await existing.error(target) }
             if existing.isOK, existing.header("Docker-Content-Digest") == Digest.of(bytes).description { return }
+            try await ready()
             if !name.hasPrefix("sha256:") { try await authorizer.credentials.confirmPresence() }
             let response = try await send(
                 "PUT", "manifests/" + name, to: target, headers: [("Content-Type", mediaType)], body: HTTPBody(bytes),

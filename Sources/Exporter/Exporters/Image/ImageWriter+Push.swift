@@ -38,6 +38,10 @@ extension ImageWriter {
     /// The upload of a smaller blob is not worth a start before its image is complete.
     private static let earlyBytesMin: Int64 = 32 << 20
 
+    /// The time for a blob up to this size, or for a manifest, is that of its round trips, so more of them are sent at once.
+    private static let smallBytesMax: Int64 = 256 << 10
+    private static let smallParallelMax: Int = 12
+
     /// Pushes blobs and configs, then manifests, then the root under its tag.
     ///
     /// A blob's progress has its digest as the id. `finished` is called when the registry has it.
@@ -91,8 +95,13 @@ extension ImageWriter {
     ) async throws {
         progress(.started(Self.blobsLine))
         let blobs = image.blobs.filter { !ForeignLayer.isType($0.mediaType) && !others.contains($0.digest) }
-        _ = try await blobs.concurrentMap(limit: ImageLoader.parallelMax) { blob in
-            finished(blob, try await upload(blob, origins: image.origins[blob.digest] ?? [], to: repository))
+        let small: [Descriptor] = blobs.filter { $0.size <= Self.smallBytesMax }
+        let large: [Descriptor] = blobs.filter { $0.size > Self.smallBytesMax }
+        _ = try await [(large, ImageLoader.parallelMax), (small, Self.smallParallelMax)].concurrentMap(limit: 2) {
+            blobs, limit in
+            try await blobs.concurrentMap(limit: limit) { blob in
+                finished(blob, try await upload(blob, origins: image.origins[blob.digest] ?? [], to: repository))
+            }
         }
     }
 
@@ -102,8 +111,19 @@ extension ImageWriter {
         progress(.done(Self.blobsLine))
         let id = "pushing manifest for \(name)@\(image.root.digest)"
         progress(.started(id))
-        for manifest in image.manifests { try await put(manifest, as: manifest.digest.description, to: repository) }
-        try await put(image.root, as: byDigest ? image.root.digest.description : name.tag ?? "latest", to: repository)
+        let rootName: String = byDigest ? image.root.digest.description : name.tag ?? "latest"
+        let manifests: [(Descriptor, String)] =
+            image.manifests.map { ($0, $0.digest.description) } + [(image.root, rootName)]
+        // Only the checks for existing manifests overlap: GitLab rejects an attestation that precedes its subject.
+        let stored: [Promise<Void>] = manifests.map { _ in Promise() }
+        _ = try await manifests.indices.concurrentMap(limit: Self.smallParallelMax) { index in
+            let previous: @Sendable () async throws -> Void = { if index > 0 { try await stored[index - 1].value } }
+            let (manifest, name): (Descriptor, String) = manifests[index]
+            try await repository.putManifest(
+                content.read(manifest.digest), mediaType: manifest.mediaType, as: name, after: previous)
+            try await previous()
+            stored[index].fulfil(())
+        }
         progress(.done(id))
     }
 
@@ -127,10 +147,5 @@ extension ImageWriter {
             try await require(blob, origins: origins)
             return try storedSource(of: blob.digest)
         }
-    }
-
-    private func put(_ manifest: Descriptor, as name: String, to repository: Repository) async throws {
-        let bytes = try content.read(manifest.digest)
-        try await repository.putManifest(bytes, mediaType: manifest.mediaType, as: name)
     }
 }
