@@ -13,10 +13,7 @@ package struct Digest: Hashable, Sendable, Comparable {
 
     /// The raw hash, `byteCount` bytes.
     package var bytes: [UInt8] {
-        [UInt8](unsafeUninitializedCapacity: Self.byteCount) { buffer, count in
-            withUnsafeBytes(of: words) { UnsafeMutableRawBufferPointer(buffer).copyMemory(from: $0) }
-            count = Self.byteCount
-        }
+        withUnsafeBytes(of: words) { [UInt8]($0) }
     }
 
     /// The first eight bytes as a big-endian number, for keys in which a collision does no harm.
@@ -31,13 +28,14 @@ package struct Digest: Hashable, Sendable, Comparable {
 
     /// Parses the `sha256:<hex>` form; nil for any other algorithm, length or letter.
     package init?(_ text: String) {
-        guard text.hasPrefix(Self.prefix) else { return nil }
-        self.init(hex: text.dropFirst(Self.prefix.count))
+        guard text.utf8.starts(with: Self.prefix.utf8) else { return nil }
+        self.init(digits: Array(text.utf8.dropFirst(Self.prefix.utf8.count)))
     }
 
     /// Parses 64 lower-case hex digits.
-    package init?(hex: some StringProtocol) {
-        let digits = Array(hex.utf8)
+    package init?(hex: some StringProtocol) { self.init(digits: Array(String(hex).utf8)) }
+
+    private init?(digits: [UInt8]) {
         guard digits.count == Self.byteCount * 2 else { return nil }
         var raw: [UInt8] = []
         raw.reserveCapacity(Self.byteCount)
@@ -58,6 +56,9 @@ package struct Digest: Hashable, Sendable, Comparable {
         return hasher.finish()
     }
 
+    /// Calls from other targets are not specialized, so arrays have their own method.
+    package static func of(_ content: [UInt8]) -> Digest { content.withUnsafeBytes { of($0) } }
+
     /// Hashes bytes in place, without a copy.
     package static func of(_ content: UnsafeRawBufferPointer) -> Digest {
         var hasher = DigestHasher()
@@ -76,13 +77,16 @@ package struct Digest: Hashable, Sendable, Comparable {
 
     /// The 64 hex digits without the algorithm.
     package var hex: String {
-        var text: [UInt8] = []
-        text.reserveCapacity(Self.byteCount * 2)
-        for byte in bytes {
-            text.append(Self.hexDigits[Int(byte >> 4)])
-            text.append(Self.hexDigits[Int(byte & 15)])
+        let digits: [UInt8] = Self.hexDigits
+        return String(unsafeUninitializedCapacity: Self.byteCount * 2) { text in
+            withUnsafeBytes(of: words) { bytes in
+                for index in 0..<Self.byteCount {
+                    text[2 * index] = digits[Int(bytes[index] >> 4)]
+                    text[2 * index + 1] = digits[Int(bytes[index] & 15)]
+                }
+            }
+            return Self.byteCount * 2
         }
-        return String(decoding: text, as: UTF8.self)
     }
 
     package func hash(into hasher: inout Hasher) { withUnsafeBytes(of: words) { hasher.combine(bytes: $0) } }
@@ -154,6 +158,9 @@ package struct DigestHasher: Sendable {
         }
         if done == nil { [UInt8](content).withUnsafeBytes { update($0) } }
     }
+
+    /// Calls from other targets are not specialized, so arrays have their own method.
+    package mutating func update(_ content: [UInt8]) { content.withUnsafeBytes { update($0) } }
 
     /// Adds content to the hash.
     ///

@@ -29,9 +29,12 @@ struct KnownFiles: Sendable {
     /// That must be the last sync of the same source at any node. BuildKit has one directory per source, and so compares
     /// with that sync; an older one would hide a change that BuildKit finds.
     init(_ entries: [LayerEntry], _ listed: [ListedEntry], lastSync: LayerManifest?) {
+        var next: Int = 0
         for (index, var entry) in entries.enumerated() {
             guard case .file(let size, var digest) = listed[index].kind else { continue }
-            if digest == nil, let old = lastSync?.entry(at: entry.path), case .file(size, let content) = old.kind {
+            if digest == nil, let old = lastSync?.entry(at: entry.path, trying: &next),
+                case .file(size, let content) = old.kind
+            {
                 entry.kind = old.kind
                 if entry == old { digest = content.digest }
             }
@@ -41,8 +44,10 @@ struct KnownFiles: Sendable {
 
     /// Takes the content that a layer has at the same paths.
     mutating func search(_ layer: LayerManifest) {
+        var next: Int = 0
+        found.reserveCapacity(found.count + missing.count)
         missing = missing.filter { file in
-            guard let kind = layer.entry(at: file.path)?.kind, case .file(file.size, let content) = kind,
+            guard let kind = layer.entry(at: file.path, trying: &next)?.kind, case .file(file.size, let content) = kind,
                 content.digest == file.digest
             else { return true }
             found[file.index] = kind

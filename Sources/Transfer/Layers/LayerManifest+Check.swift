@@ -9,18 +9,25 @@ extension LayerManifest {
         var result = (contentBytes: Int64(0), deletions: [Int]())
         // The layer's directories, and whether each is opaque or below an opaque one.
         var directories: [ArraySlice<UInt8>: Bool] = [[]: false]
+        // Consecutive entries mostly share their parent.
+        var last: (parent: ArraySlice<UInt8>, isBelowOpaque: Bool)?
         for (index, entry) in entries.enumerated() {
             if index > 0 {
                 guard entries[index - 1].path.lexicographicallyPrecedes(entry.path) else {
                     throw .entry(path: entry.displayPath, "it is not after \(entries[index - 1].displayPath)")
                 }
             }
-            try checkPath(entry)
+            let slash: Int? = entry.path.lastIndex(of: UInt8(ascii: "/"))
+            let parent: ArraySlice<UInt8> = entry.path[..<(slash ?? 0)]
+            let found: Bool? = last?.parent == parent ? last?.isBelowOpaque : directories[parent]
+            // The path of a directory has been checked.
+            try checkPath(entry, from: found == nil || parent.isEmpty ? 0 : parent.count + 1)
             try checkMetadata(entry)
-            let parent = entry.path[..<(entry.path.lastIndex(of: UInt8(ascii: "/")) ?? 0)]
-            guard let isBelowOpaque = directories[parent] else {
+            guard let isBelowOpaque = found else {
                 throw .entry(path: entry.displayPath, "its parent is not a directory of the layer")
             }
+            // The root's own entry may be opaque.
+            last = entry.path.isEmpty ? nil : (parent, isBelowOpaque)
             switch entry.kind {
             case .directory(let isOpaque):
                 directories[entry.path[...]] = isOpaque || isBelowOpaque
@@ -56,7 +63,7 @@ extension LayerManifest {
         return result
     }
 
-    private static func checkPath(_ entry: LayerEntry) throws(ManifestError) {
+    private static func checkPath(_ entry: LayerEntry, from start: Int) throws(ManifestError) {
         guard !entry.path.isEmpty else {
             guard entry.isDirectory else { throw .entry(path: "/", "the root is not a directory") }
             return
@@ -64,7 +71,7 @@ extension LayerManifest {
         guard entry.path.count <= pathBytesMax else {
             throw .limit("path bytes", value: UInt64(entry.path.count), maximum: UInt64(pathBytesMax))
         }
-        for name in entry.path.split(separator: UInt8(ascii: "/"), omittingEmptySubsequences: false) {
+        for name in entry.path[start...].split(separator: UInt8(ascii: "/"), omittingEmptySubsequences: false) {
             if let reason = validationError(inName: name) { throw .entry(path: entry.displayPath, reason) }
         }
     }

@@ -44,7 +44,10 @@ package struct LayerManifest: Sendable {
     ///
     /// - Throws: `ManifestError` if an entry is invalid.
     package init(entries: [LayerEntry]) throws(ManifestError) {
-        try self.init(sorted: entries.sorted { $0.path.lexicographicallyPrecedes($1.path) }, id: nil)
+        // Sorting the entries themselves would copy two for each comparison.
+        let paths: [[UInt8]] = entries.map(\.path)
+        let order: [Int] = paths.indices.sorted { paths[$0].lexicographicallyPrecedes(paths[$1]) }
+        try self.init(sorted: order.map { entries[$0] }, id: nil)
     }
 
     /// Validates sorted entries; `id` is the digest of their encoding, if it is known.
@@ -74,6 +77,14 @@ package struct LayerManifest: Sendable {
 
     /// Calls from other targets are not specialized, and a copy is cheaper than generic comparisons.
     package func entry(at path: [UInt8]) -> LayerEntry? { Self.find(path, in: entries[...]).map { entries[$0] } }
+
+    /// Like `entry(at:)`, but faster for paths that are nearly in order; `next` is the index after the last entry found.
+    package func entry(at path: [UInt8], trying next: inout Int) -> LayerEntry? {
+        let isNext: Bool = next < entries.count && entries[next].path == path
+        guard let index = isNext ? next : Self.find(path, in: entries[...]) else { return nil }
+        next = index + 1
+        return entries[index]
+    }
 
     /// Returns the index of the first entry whose path is not before `path`.
     package func lowerBound(of path: [UInt8]) -> Int { Self.lowerBound(of: path, in: entries[...]) }

@@ -109,6 +109,7 @@ struct UpperDirectoryDiff {
             let parent = split(entry.path).parent
             guard merged.contains(parent) else { continue }
             children[parent, default: 0] += 1
+            guard !entry.isWhiteout else { continue }
             guard let below = lowers.entry(at: entry.path) else { continue }
             if entry.isDirectory, below.isDirectory { merged.insert(entry.path[...]) }
             if entry.isDirectory, entry.modified != below.modified { modified.insert(entry.path[...]) }

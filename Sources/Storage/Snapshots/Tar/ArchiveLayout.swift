@@ -33,6 +33,7 @@ package struct ArchiveLayout {
     /// The number of names and extended attributes in the tree.
     private var parts = 0
     private var metadataBytes = 0
+    private var lastParent: (components: ArraySlice<[UInt8]>, node: Node, path: [UInt8])?
     /// Whether a hard link refers to a file of a lower layer.
     private(set) var linksLowerFiles = false
 
@@ -69,7 +70,7 @@ package struct ArchiveLayout {
             root.inode = Inode(entry(member, .directory(isOpaque: false)))
             return
         }
-        let (parent, path) = try directory(components.dropLast(), of: member)
+        let (parent, path) = try parent(components.dropLast(), of: member)
         let nameStart: Int = path.isEmpty ? 0 : path.count + 1
         if name == Self.opaqueName {
             parent.isOpaque = true
@@ -188,6 +189,17 @@ package struct ArchiveLayout {
             throw refuse(member, "its file has too many extended attributes")
         }
         inode.entry = changed
+    }
+
+    /// Like `directory`, but faster for the consecutive entries of one directory.
+    private mutating func parent(
+        _ components: ArraySlice<[UInt8]>, of member: TarEntry
+    ) throws(ArchiveError) -> (Node, [UInt8]) {
+        if let lastParent, lastParent.components == components { return (lastParent.node, lastParent.path) }
+        let (node, path): (Node, [UInt8]) = try directory(components, of: member)
+        // An entry cannot replace the directories above it, but it can replace a link that has led to them.
+        lastParent = path == MergedTree.joined(Array(components)) ? (components, node, path) : nil
+        return (node, path)
     }
 
     /// Returns the directory at `components` and its path, creating it if necessary.
