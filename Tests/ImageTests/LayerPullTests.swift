@@ -35,10 +35,11 @@ import Transfer
         return TarWriter.header(entry)
     }
 
-    /// Returns an archive with one file, whose content is its name and which follows `others`.
+    /// Returns an archive with one file, which repeats its name until it is too large to be kept in memory.
     private static func archive(_ file: String, after others: [UInt8] = []) -> [UInt8] {
-        let size = Int64(file.utf8.count)
-        return others + entry(file, .file, size: size) + Array(file.utf8) + TarWriter.padding(size) + TarWriter.endMark
+        let content = Array(String(repeating: file, count: 1_100_000 / file.utf8.count).utf8)
+        let size = Int64(content.count)
+        return others + entry(file, .file, size: size) + content + TarWriter.padding(size) + TarWriter.endMark
     }
 
     private static func layer(_ archive: [UInt8]) -> (Descriptor, Digest) {

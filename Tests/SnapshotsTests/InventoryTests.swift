@@ -57,12 +57,12 @@ internal import Testing
         var inventory = LayerInventory()
         let layers = (0..<3_000).map { Digest.of("\($0)".utf8) }
         inventory.found(Array(layers[..<10]))
-        #expect(Set(inventory.recent) == Set(layers[..<10]))
+        #expect(Set(inventory.recent()) == Set(layers[..<10]))
         for layer in layers[10...] { inventory.add(layer, bytes: 1) }
         for layer in [5, 6, 5] { inventory.touch(layers[layer]) }
         inventory.remove(layers[6])
-        #expect(inventory.recent.prefix(3) == [layers[5], layers[2_999], layers[2_998]])
-        #expect(inventory.recent.count <= 2 * LayerInventory.recentMax)
+        #expect(inventory.recent().prefix(3) == [layers[5], layers[2_999], layers[2_998]])
+        #expect(inventory.recent().count <= 2 * LayerInventory.recentMax)
         #expect(inventory.count == 2_999 && inventory.bytes == 2_990)
     }
 }

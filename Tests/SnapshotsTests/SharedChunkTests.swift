@@ -87,7 +87,7 @@ internal import Transfer
         for layer in [chain.layers[0].id, other] {
             _ = try await transfer(layer, from: holder.snapshots, to: puller.puller)
         }
-        let first = try #require(puller.snapshots.withInventory(\.recent).first)
+        let first = try #require(puller.snapshots.withInventory { $0.recent().first })
         return (puller, first, wanted)
     }
 

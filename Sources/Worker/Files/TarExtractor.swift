@@ -19,6 +19,9 @@ struct TarExtractor {
     /// The size of the paths of all directory entries.
     var directoryBytes = 0
 
+    /// The directory of the last entry, if no link leads to it; consecutive entries share it.
+    var lastParent: (components: [[UInt8]], directory: FileDescriptor)?
+
     /// Extracts all entries; throws `ArchiveError` for an invalid archive.
     mutating func extract(_ stream: ArchiveStream) throws {
         var reader = TarReader(stream)
@@ -32,19 +35,20 @@ struct TarExtractor {
 
     private mutating func make(_ entry: TarEntry, _ reader: inout TarReader) throws {
         let shown = String(decoding: entry.name, as: UTF8.self)
-        let location = try locate(entry.name, shown)
-        guard !location.components.isEmpty else { return }
-        try quota.charge(DiskUsageMeter.entryBytes, for: shown)
-        // As in BuildKit (73ed6825c), `owner` does not apply to directories that the archive does not list.
-        let made = try tree.makeDirectories(location.parent.bytes, mode: 0o755, owner: (0, 0))
-        try quota.charge(DiskUsageMeter.entryBytes * Int64(made.count), for: shown)
-        let (parent, name) = try tree.openParent(of: location)
-        if let existing = tree.status(location), entry.kind != .directory || !existing.isDirectory {
+        guard let (location, parent) = try prepareParent(of: entry.name, shown) else { return }
+        let name: [CChar] = RootedTree.Location.relative(location.components.suffix(1))
+        if let existing = parent.status(of: name), entry.kind != .directory || !existing.isDirectory {
             try FileTree.remove(name, in: parent, shown: shown)
         }
         devices?[location.bytes] = nil
         switch entry.kind {
-        case .file: try makeFile(parent, name, entry, &reader, shown)
+        case .file:
+            let file: FileDescriptor = try makeFile(parent, name, entry, &reader, shown)
+            guard entry.attributes.isEmpty else { break }
+            let (owner, time): (FileActions.Owner, timespec) = (owner ?? (entry.uid, entry.gid), Self.time(entry))
+            try SystemError.check(fchown(file.number, owner.uid, owner.gid), "chown", shown)
+            try SystemError.check(fchmod(file.number, mode_t(entry.mode & 0o7777)), "chmod", shown)
+            return try SystemError.check(futimens(file.number, [time, time]), "utimensat", shown)
         case .hardlink:
             let target = try locate(entry.linkName, shown)
             let (targetParent, targetName) = try tree.openParent(of: target)
@@ -87,9 +91,28 @@ struct TarExtractor {
             }, time: Self.time(entry), shown: shown)
     }
 
+    /// Charges an entry, and creates and opens its directory; nil for the root.
+    private mutating func prepareParent(
+        of path: [UInt8], _ shown: String
+    ) throws -> (location: RootedTree.Location, parent: FileDescriptor)? {
+        let components: [[UInt8]] = Self.components(of: path)
+        guard !components.isEmpty else { return nil }
+        try quota.charge(DiskUsageMeter.entryBytes, for: shown)
+        if let lastParent, lastParent.components[...] == components.dropLast() {
+            return (RootedTree.Location(components: components, existing: components.count - 1), lastParent.directory)
+        }
+        let location: RootedTree.Location = try locate(path, shown)
+        // As in BuildKit (73ed6825c), `owner` does not apply to directories that the archive does not list.
+        let made = try tree.makeDirectories(location.parent.bytes, mode: 0o755, owner: (0, 0))
+        try quota.charge(DiskUsageMeter.entryBytes * Int64(made.count), for: shown)
+        let parent: FileDescriptor = try tree.openParent(of: location).directory
+        lastParent = location.components == components ? (components.dropLast(), parent) : nil
+        return (location, parent)
+    }
+
     private func makeFile(
         _ parent: FileDescriptor, _ name: [CChar], _ entry: TarEntry, _ reader: inout TarReader, _ shown: String
-    ) throws {
+    ) throws -> FileDescriptor {
         let file = try parent.open(entry: name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW, mode: 0o600, shown: shown)
         var end: Int64 = 0
         try reader.content(of: entry) { piece, offset in
@@ -102,6 +125,7 @@ struct TarExtractor {
         }
         // A sparse file may end in a hole.
         if end != entry.size { try SystemError.check(ftruncate(file.number, off_t(entry.size)), "truncate", shown) }
+        return file
     }
 
     private static func time(_ entry: TarEntry) -> timespec {
@@ -110,12 +134,20 @@ struct TarExtractor {
 
     /// Resolves a path of the archive in the tree, without following its last component.
     private func locate(_ path: [UInt8], _ shown: String) throws -> RootedTree.Location {
-        // `..` stops at the archive's root.
-        var components: [ArraySlice<UInt8>] = []
-        for component in path.split(separator: UInt8(ascii: "/")) where component != [UInt8(ascii: ".")] {
-            if Array(component) == Array("..".utf8) { _ = components.popLast() } else { components.append(component) }
+        try tree.resolve(
+            Array(Self.components(of: path).joined(separator: [UInt8(ascii: "/")])), followsLast: false, shown: shown)
+    }
+
+    /// Splits a path of the archive; `..` stops at its root.
+    private static func components(of path: [UInt8]) -> [[UInt8]] {
+        var components: [[UInt8]] = []
+        for component in path.split(separator: UInt8(ascii: "/")) where !component.elementsEqual(".".utf8) {
+            if component.elementsEqual("..".utf8) {
+                _ = components.popLast()
+            } else {
+                components.append(Array(component))
+            }
         }
-        return try tree.resolve(
-            Array(components.joined(separator: [UInt8(ascii: "/")])), followsLast: false, shown: shown)
+        return components
     }
 }

@@ -123,7 +123,7 @@ struct TreeCopier {
     mutating func copy(
         _ source: MergedTree.Node, to target: RootedTree.Location, overwritesMetadata: Bool, listing: MergedTree? = nil
     ) throws {
-        if let listing, options.filter == nil {
+        if let listing {
             plan = DirectoryCopyPlan(copying: source.entry.path, in: listing) { [options] in options.apply(to: &$0) }
         }
         defer { ancestors = [] }
@@ -202,7 +202,7 @@ struct TreeCopier {
         }
         let result = try target.directory.open(
             entry: target.name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW, shown: target.shown)
-        let children = isNew && defers(source, as: target) ? [] : source.children
+        let children = try isNew && defers(source, relative, as: target) ? [] : source.children
         ancestors.append(
             OpenDirectory(
                 source: source, target: target, descriptor: result, relative: relative, isNew: isNew,
@@ -239,11 +239,19 @@ struct TreeCopier {
     }
 
     /// Leaves the contents of a new directory to the commit if possible; returns whether it did.
-    private mutating func defers(_ source: MergedTree.Node, as target: DirectoryEntry) -> Bool {
+    private mutating func defers(
+        _ source: MergedTree.Node, _ relative: String, as target: DirectoryEntry
+    ) throws -> Bool {
         // An inherited default ACL would pass on to the contents.
-        guard plan != nil, CopiedAttributes.of(target.directory.procPath(of: target.name), shown: "").isEmpty
+        guard plan != nil, CopiedAttributes.of(target.directory.procPath(of: target.name), shown: "").isEmpty,
+            var extended = plan.take()
         else { return false }
-        return plan?.add(source.entry.path, as: target.path) ?? false
+        defer { plan = extended }
+        return try extended.add(source.entry.path, as: target.path) { node, below in
+            guard options.filter != nil else { return true }
+            let path: String = relative + String(decoding: below.dropFirst(relative.isEmpty ? 1 : 0), as: UTF8.self)
+            return try isWanted(path) || (node.isDirectory && leadsToSelection(node, path))
+        }
     }
 
     /// Returns whether the filter selects the entry itself.

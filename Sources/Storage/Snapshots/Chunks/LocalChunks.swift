@@ -11,6 +11,10 @@ package struct LocalChunks: Sendable {
         var place: ChunkTable.Location
     }
 
+    private static let layersMin: Int = 32
+    /// Transferring this many bytes takes less time than searching one more layer.
+    private static let bytesPerLayer: Int = 512
+
     /// Sorted by layer and file, so that adjacent chunks are read together.
     package let sources: [Source]
 
@@ -19,7 +23,9 @@ package struct LocalChunks: Sendable {
         var wanted = table.chunks.indices.filter { isSelected[$0] }
             .map { (key: table.chunks[$0].digest.firstWord, ordinal: $0) }.sorted { $0.key < $1.key }
         var sources: [Source] = []
-        for layer in store.withInventory(\.recent).prefix(LayerInventory.recentMax) {
+        let bytes: Int = wanted.reduce(0) { $0 + table.chunks[$1.ordinal].length }
+        let layersMax: Int = min(LayerInventory.recentMax, Self.layersMin + bytes / Self.bytesPerLayer)
+        for layer in store.withInventory({ $0.recent(layersMax) }) {
             guard !wanted.isEmpty else { break }
             var found: Set<Int> = []
             ChunkIndexFile.search(store.directory(of: layer).chunksPath, keys: wanted.map(\.key)) { position, record in

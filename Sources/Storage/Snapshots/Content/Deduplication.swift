@@ -61,6 +61,7 @@ extension SnapshotStore {
         try collectFiles()
         for unpacked in all where unpacked.isNew { files.removeLooseCopies(of: unpacked) }
         for unpacked in all { durability.syncLater(unpacked) }
+        durability.markCleanLater()
     }
 
     /// Deduplicates the least recently mounted layers until about `bytes` are freed; returns whether any were.

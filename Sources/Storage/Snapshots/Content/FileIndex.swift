@@ -30,6 +30,12 @@ struct FileIndex {
 
     mutating func remove(_ place: Place, for key: FileKey) { remove(key.half) { $0 == place } }
 
+    /// Replaces the place that a file has in `source`.
+    mutating func move(_ key: FileKey, from source: UnpackedLayer, to place: Place) {
+        insert(place, for: key)
+        remove(key.half) { $0.unpacked === source }
+    }
+
     /// Searches the whole index, for a layer whose records are lost.
     mutating func removeAll(in unpacked: UnpackedLayer) {
         for half in first.keys { remove(half) { $0.unpacked === unpacked } }

@@ -16,6 +16,8 @@ struct FileKey: Hashable, Sendable {
 
     init(bits: UInt128) { self.bits = bits }
 
+    func hash(into hasher: inout Hasher) { hasher.combine(half) }
+
     init(_ content: ChunkedContent, size: Int64, salt: [UInt8]) {
         var hasher = DigestHasher()
         salt.withUnsafeBytes { hasher.update($0) }

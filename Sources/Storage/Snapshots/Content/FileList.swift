@@ -13,6 +13,8 @@ struct FileList {
     private static let checksumBytes = 4
 
     private var bytes: [UInt8] = []
+    /// False if the manifest is missing or damaged.
+    private(set) var isIntact: Bool = true
 
     /// Reads the list of a layer in `directory`; it is empty if the manifest is missing or damaged.
     init(of layer: Digest, in directory: LayerDirectory, _ files: FileStore) throws(SnapshotError) {
@@ -20,7 +22,10 @@ struct FileList {
             bytes = cached
             return
         }
-        guard let manifest = try directory.manifest(of: layer) else { return }
+        guard let manifest = try directory.manifest(of: layer) else {
+            isIntact = false
+            return
+        }
         var seen: Set<FileKey> = []
         for entry in manifest.entries {
             guard let key = files.key(of: entry.kind), seen.insert(key).inserted else { continue }
@@ -33,7 +38,9 @@ struct FileList {
     }
 
     /// Estimates a file's disk usage, with blocks of 4 KiB.
-    static func usage(of kind: LayerEntry.Kind) -> Int64 { (kind.dataBytes + 4_095) & ~4_095 }
+    static func usage(of kind: LayerEntry.Kind) -> Int64 { usage(ofBytes: kind.dataBytes) }
+
+    static func usage(ofBytes bytes: Int64) -> Int64 { (bytes + 4_095) & ~4_095 }
 
     /// Returns the bytes of a file before their `checksum`; nil if it is missing or damaged.
     static func readChecked(_ path: String) -> [UInt8]? {
@@ -48,6 +55,8 @@ struct FileList {
     static func checksum(_ records: ArraySlice<UInt8>) -> [UInt8] {
         withUnsafeBytes(of: (~records.withUnsafeBytes { ChecksumCache.checksum($0) }).littleEndian) { Array($0) }
     }
+
+    var count: Int { bytes.count / Self.recordBytes }
 
     var files: [(key: FileKey, bytes: Int64)] {
         bytes.withUnsafeBytes { raw in

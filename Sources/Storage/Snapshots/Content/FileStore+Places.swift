@@ -3,6 +3,7 @@ internal import Files
 internal import Glibc
 internal import OCI
 internal import Synchronization
+internal import Tasks
 internal import Transfer
 
 /// Finding and moving files.
@@ -18,16 +19,38 @@ extension FileStore {
         let place: FileIndex.Place?
     }
 
+    /// Keeps open what one thread needs to find many files.
+    final class Descriptors {
+        /// The files of a layer rarely come from more directories.
+        private static let layersMax: Int = 8
+
+        fileprivate var loose: FileDescriptor?
+        fileprivate var isUsed: Bool = false
+        private var layers: [(unpacked: UnpackedLayer, index: FileDescriptor, root: FileDescriptor)] = []
+
+        fileprivate func of(
+            _ unpacked: UnpackedLayer
+        ) throws(SnapshotError) -> (index: FileDescriptor, root: FileDescriptor) {
+            if let known = layers.first(where: { $0.unpacked === unpacked }) { return (known.index, known.root) }
+            let (index, root) = (
+                try FileDescriptor.file(unpacked.indexPath, O_RDONLY), try FileDescriptor.directory(unpacked.root)
+            )
+            layers = [(unpacked, index, root)] + layers.prefix(Self.layersMax - 1)
+            return (index, root)
+        }
+    }
+
     /// Locks a key, and passes its copies to `body` until that returns a value.
     ///
     /// `isSelected` gets the layer of each copy, or nil for the loose one, before the disk is read.
     func firstCopy<Value>(
-        of key: FileKey, in isSelected: (UnpackedLayer?) -> Bool = { _ in true },
+        of key: FileKey, using open: Descriptors = Descriptors(),
+        in isSelected: (UnpackedLayer?) -> Bool = { _ in true },
         _ body: (Copy) throws(SnapshotError) -> Value?
     ) throws(SnapshotError) -> Value? {
         try locks.withLock(key) { () throws(SnapshotError) in
             for place in [nil] + places(of: key) where isSelected(place?.unpacked) {
-                if let copy = try copy(of: key, at: place), let value = try body(copy) { return value }
+                if let copy = try copy(of: key, at: place, using: open), let value = try body(copy) { return value }
             }
             return nil
         }
@@ -35,17 +58,28 @@ extension FileStore {
 
     func places(of key: FileKey) -> [FileIndex.Place] { index.withLock { $0[key] } }
 
-    private func copy(of key: FileKey, at place: FileIndex.Place?) throws(SnapshotError) -> Copy? {
+    private func copy(
+        of key: FileKey, at place: FileIndex.Place?, using open: Descriptors = Descriptors()
+    ) throws(SnapshotError) -> Copy? {
         do throws(SnapshotError) {
-            var name = key.path
-            if let place {
-                guard let file = try place.unpacked.file(at: place.offset), file.key == key else { return nil }
-                name = file.path
-            } else if access(path(of: key), F_OK) != 0 {
-                return nil
+            guard let place else {
+                let name: [UInt8] = key.path
+                // For a single file, which is mostly missing, that saves opening the directory.
+                if open.loose == nil, exchange(&open.isUsed, with: true) || access(path(of: key), F_OK) == 0 {
+                    open.loose = try .directory(path)
+                }
+                guard let loose = open.loose else { return nil }
+                let (status, code): (stat?, Int32) = withCPath(name) { (loose.status(of: $0), errno) }
+                guard let status else {
+                    guard code == ENOENT else { throw .failed("fstatat", path(of: key), code: code) }
+                    return nil
+                }
+                return Copy(
+                    entry: DirectoryEntry(directory: loose, name: name[...], path: name), status: status, place: nil)
             }
-            let directory = try FileDescriptor.directory(place?.unpacked.root ?? path)
-            let entry = DirectoryEntry(directory: directory, name: name[...], path: name)
+            let (index, root) = try open.of(place.unpacked)
+            guard let file = try place.unpacked.file(at: place.offset, in: index), file.key == key else { return nil }
+            let entry = DirectoryEntry(directory: root, name: file.path[...], path: file.path)
             return Copy(entry: entry, status: try entry.status(), place: place)
         } catch {
             guard error.isOfConcurrentChange else { throw error }
@@ -105,11 +139,13 @@ extension FileStore {
         layers.withLock { $0.retired.append(unpacked) }
     }
 
-    /// Moves a copy that no mount needs to `target` in a new directory; returns false if there is none.
+    /// Moves a copy that no mount needs to `target` in a new directory, and returns its status; nil if there is none.
     func take(
-        _ file: UnpackedLayer.File, size: Int64, to target: DirectoryEntry, of unpacked: UnpackedLayer
-    ) throws(SnapshotError) -> Bool {
-        try firstCopy(of: file.key, in: { $0?.allowsMoves(disk) ?? true }) { copy throws(SnapshotError) -> Bool? in
+        _ file: UnpackedLayer.File, size: Int64, to target: DirectoryEntry, of unpacked: UnpackedLayer,
+        using open: Descriptors
+    ) throws(SnapshotError) -> stat? {
+        try firstCopy(of: file.key, using: open, in: { $0?.allowsMoves(disk) ?? true }) {
+            copy throws(SnapshotError) -> stat? in
             guard copy.status.isRegularFile, copy.status.st_nlink == 1, copy.status.st_size == size else { return nil }
             guard copy.place == nil || !Self.hasUncountedBlocks(copy.status, beyond: file.bytes) else { return nil }
             try target.perform("renameat") { renameat(copy.entry.directory.number, copy.entry.path.cString, $0, $1) }
@@ -117,8 +153,8 @@ extension FileStore {
                 if let place = copy.place { index.remove(place, for: file.key) }
                 index.insert(.init(unpacked: unpacked, offset: file.offset), for: file.key)
             }
-            return true
-        } ?? false
+            return copy.status
+        }
     }
 
     /// Whether a mountable layer has a locked file on disk, so that other copies are not needed.
@@ -194,6 +230,12 @@ extension FileStore {
         guard !files.isEmpty, access(root, F_OK) == 0 else { return }
         let source = try FileDescriptor.directory(root)
         if !isSynced { try durability.syncFileSystem() }
+        let began: Int64 = Self.fileClock
+        defer {
+            looseningPeriods.withLock {
+                $0 = $0.suffix(Self.looseningPeriodsMax - 1) + [began...max(began, UnixTime.now())]
+            }
+        }
         for (key, name, bytes) in files {
             if let status = source.status(of: name.cString), Self.hasUncountedBlocks(status, beyond: bytes) {
                 try replaceWithSparseCopy(name, size: Int64(status.st_size), in: source)
@@ -204,6 +246,15 @@ extension FileStore {
             guard [0, ENOENT, ENOTDIR].contains(code) else { throw .failed("rename", root + display(name), code: code) }
         }
         try syncNames(files.map(\.key))
+    }
+
+    private static let looseningPeriodsMax: Int = 256
+
+    /// The earliest time that a change of a file can get from now on, in Unix nanoseconds.
+    private static var fileClock: Int64 {
+        var time: timespec = timespec()
+        clock_gettime(CLOCK_REALTIME_COARSE, &time)
+        return FileTime(time).nanosecondsSince1970
     }
 
     /// Whether a file has written zeros or preallocated blocks, which count only in the directory of its own step.

@@ -64,9 +64,11 @@ final class FileStore: Sendable {
     let index = Mutex(FileIndex())
     let layers = Mutex<(mountable: [Digest: UnpackedLayer], retired: [UnpackedLayer])>(([:], []))
     /// Held while a file is looked for, moved or deleted.
-    let locks = BlockingLocks<FileKey>()
+    let locks: FileLocks = FileLocks()
     /// The disk usage of the files: exact after a scan, and estimated from then on; nil before the first.
     let bytes = Mutex<Int64?>(nil)
+    /// The latest periods in which files have become loose ones, which changes their ctimes; in Unix nanoseconds.
+    let looseningPeriods: Mutex<[ClosedRange<Int64>]> = Mutex([])
     private let freed = Atomic<Int64>(0)
     private let salt: [UInt8]
     private let state = Mutex(State())
@@ -138,12 +140,38 @@ final class FileStore: Sendable {
                     if size >= Self.deletedBytesMin { unlinkat(source.number, from, 0) }
                     continue
                 }
-                durability.noteWritten([key])
+                try durability.noteWritten([key])
                 if try SnapshotError.converting(source.move(from, to: to, in: target, shown: display(path))) {
                     addBytes(size)
                 }
             }
         }
+    }
+
+    /// Durably takes over a whole directory of leased files, as a retired one of `layer`.
+    ///
+    /// The first mount then moves each file once, where a loose file would move twice.
+    func insert(
+        directory source: String, with files: [(key: FileKey, size: Int64, path: [UInt8])], for layer: Digest,
+        _ writes: PendingWrites
+    ) throws(SnapshotError) {
+        var records: [UnpackedLayer.File] = []
+        for (key, size, path) in files {
+            records.append(
+                UnpackedLayer.File(key: key, bytes: FileList.usage(ofBytes: size), path: path, after: records.last))
+        }
+        let unpacked: UnpackedLayer = try UnpackedLayer(layer, files: records, from: .staging, in: unpackedPath)
+        defer { unpacked.release() }
+        do throws(SnapshotError) {
+            guard rename(source, unpacked.root) == 0 else { throw .last("rename", source) }
+            try durability.sync(unpacked, writes)
+        } catch {
+            FileTree.remove(unpacked.path)
+            throw error
+        }
+        unpacked.state.withLock { $0.isComplete = true }
+        add(records, of: unpacked)
+        retire(unpacked)
     }
 
     /// Syncs a few loose files and their names; returns false if one has moved to an unpacked layer.

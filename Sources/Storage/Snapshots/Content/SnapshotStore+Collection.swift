@@ -16,7 +16,8 @@ extension SnapshotStore {
         }
         try files.collect { unnamed in
             for layer in try list() where !unnamed.isEmpty {
-                for file in try fileList(of: layer).files { unnamed.remove(file.key) }
+                let known: FileList? = state.withLock { $0.summaries[layer]?.list }
+                for file in try (known ?? fileList(of: layer)).files { unnamed.remove(file.key) }
             }
             // Otherwise a power failure could restore a layer without its files.
             try syncDirectory(root + "/layers", disk)
@@ -26,6 +27,16 @@ extension SnapshotStore {
 
     func fileList(of layer: Digest) throws(SnapshotError) -> FileList {
         try FileList(of: layer, in: directory(of: layer), files)
+    }
+
+    /// Returns a layer's files and the usage of its manifest; those of a small layer stay in memory.
+    private func summary(of layer: Digest) throws(SnapshotError) -> (list: FileList, usage: TreeDiskUsage) {
+        if let known = state.withLock({ $0.summaries[layer] }) { return known }
+        let (list, usage): (FileList, TreeDiskUsage) = (try fileList(of: layer), TreeDiskUsage.cached(path(of: layer)))
+        if list.isIntact, list.count <= Self.summarizedFilesMax, usage.bytes > 0 {
+            state.withLock { $0.summaries[layer] = (list, usage) }
+        }
+        return (list, usage)
     }
 
     /// Returns the disk usage of all layers, which are given with their owners, the last to be evicted first.
@@ -42,10 +53,11 @@ extension SnapshotStore {
             // `outliving` has the files that stay when the directory that has them is evicted.
             var (own, outliving) = (Set<UInt64>(), Set<UInt64>())
             for (layer, _) in layers {
-                let (list, unpacked) = (try fileList(of: layer).files, mountable[layer])
-                var size = TreeDiskUsage.cached(path(of: layer))
+                let (summary, unpacked) = (try summary(of: layer), mountable[layer])
+                let list: [(key: FileKey, bytes: Int64)] = summary.list.files
+                var size: TreeDiskUsage = summary.usage
                 if let unpacked {
-                    let directory = TreeDiskUsage.cached(unpacked.path, storedAt: unpacked.indexPath)
+                    let directory: TreeDiskUsage = unpacked.diskUsage
                     size.add(bytes: directory.bytes, inodes: directory.inodes)
                     total += unpacked.sample.bytes
                 }

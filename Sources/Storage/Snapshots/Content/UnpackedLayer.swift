@@ -17,6 +17,8 @@ final class UnpackedLayer: Sendable {
         case manifest
         /// Made from the manifest of a step's layer, whose Git index has the inodes of the step's own directory.
         case manifestWithGitIndex
+        /// Never mounted, because its files have arbitrary names; so is any retired directory that another process has left.
+        case staging
     }
 
     /// A record of the index: the key, 8 bytes of usage and 2 of path length, little-endian, and then the path.
@@ -44,6 +46,9 @@ final class UnpackedLayer: Sendable {
         var isSynced = false
         /// `WriteBack.failures` before its first write.
         var earlierFailures = 0
+        fileprivate var usage: TreeDiskUsage?
+        /// Whether files may have left it.
+        fileprivate(set) var hasMoves: Bool = false
         fileprivate var isRetiredOnDisk = false
     }
 
@@ -93,7 +98,7 @@ final class UnpackedLayer: Sendable {
         else { return nil }
         let known = Origin(rawValue: fields[1])
         self.layer = layer
-        origin = known ?? .manifest
+        origin = known ?? .staging
         sample = FileSample(files)
         isNew = false
         state.withLock {
@@ -107,12 +112,11 @@ final class UnpackedLayer: Sendable {
 
     /// Returns the record of each entry; nil unless it is a file with content.
     static func files(of manifest: LayerManifest, in store: FileStore) -> [File?] {
-        var offset = 0
+        var last: File?
         return manifest.entries.map { entry in
             guard let key = store.key(of: entry.kind) else { return nil }
-            let file = File(key: key, bytes: FileList.usage(of: entry.kind), path: entry.path, offset: offset)
-            offset = file.end
-            return file
+            last = File(key: key, bytes: FileList.usage(of: entry.kind), path: entry.path, after: last)
+            return last
         }
     }
 
@@ -126,13 +130,16 @@ final class UnpackedLayer: Sendable {
         return files
     }
 
-    /// Reads one record; nil if it is missing or damaged.
-    func file(at offset: Int) throws(SnapshotError) -> File? {
-        let capacity = File.headBytes + LayerManifest.pathBytesMax
-        let bytes = try [UInt8](unsafeUninitializedCapacity: capacity) { buffer, count throws(SnapshotError) in
-            count = try FileDescriptor.file(indexPath, O_RDONLY).read(into: .init(buffer), at: Int64(offset), indexPath)
+    /// Reads one record of an open index; nil if it is missing or damaged.
+    func file(at offset: Int, in index: FileDescriptor) throws(SnapshotError) -> File? {
+        // Nearly all paths are short.
+        for capacity in [256, File.headBytes + LayerManifest.pathBytesMax] {
+            let bytes = try [UInt8](unsafeUninitializedCapacity: capacity) { buffer, count throws(SnapshotError) in
+                count = try index.read(into: .init(buffer), at: Int64(offset), path)
+            }
+            if let file = Self.decode(bytes[...], at: offset) { return file }
         }
-        return Self.decode(bytes[...], at: offset)
+        return nil
     }
 
     private static func decode(_ bytes: ArraySlice<UInt8>, at offset: Int) -> File? {
@@ -168,12 +175,22 @@ final class UnpackedLayer: Sendable {
     }
 
     /// Returns whether its files may be moved or deleted; if so, not even a power failure makes it mountable again.
-    func allowsMoves(_ disk: DiskCalls) -> Bool {
+    func allowsMoves(_ disk: DiskCalls) -> Bool { state.withLock { allowMoves(&$0, disk) } }
+
+    /// Like `allowsMoves`, if no file has left yet; until `release`, only the caller may move any.
+    func claim(_ disk: DiskCalls) -> Bool {
         state.withLock { state in
-            guard state.isRetired, state.users == 0 else { return false }
-            if !state.isRetiredOnDisk, write(state) { state.isRetiredOnDisk = (try? syncDirectory(path, disk)) != nil }
-            return state.isRetiredOnDisk
+            guard !state.hasMoves, allowMoves(&state, disk) else { return false }
+            state.users += 1
+            return true
         }
+    }
+
+    private func allowMoves(_ state: inout State, _ disk: DiskCalls) -> Bool {
+        guard state.isRetired, state.users == 0 else { return false }
+        if !state.isRetiredOnDisk, write(state) { state.isRetiredOnDisk = (try? syncDirectory(path, disk)) != nil }
+        state.hasMoves = state.isRetiredOnDisk
+        return state.isRetiredOnDisk
     }
 
     /// Ends a use; that of a mount sets `lastMounted`.
@@ -182,7 +199,22 @@ final class UnpackedLayer: Sendable {
         state.withLock { $0.users -= 1 }
     }
 
+    /// The usage of a mountable directory, which does not change.
+    var diskUsage: TreeDiskUsage {
+        if let known = state.withLock(\.usage) { return known }
+        let usage: TreeDiskUsage = TreeDiskUsage.cached(path, storedAt: indexPath)
+        if !usage.isShared { state.withLock { $0.usage = usage } }
+        return usage
+    }
+
     var lastMounted: FileTime { stat.of(path).map { FileTime($0.st_mtim) } ?? FileTime() }
+}
+
+extension UnpackedLayer.File {
+    /// Creates the record that follows another one in an index.
+    init(key: FileKey, bytes: Int64, path: [UInt8], after previous: Self?) {
+        self.init(key: key, bytes: bytes, path: path, offset: previous?.end ?? 0)
+    }
 }
 
 extension FileTime {

@@ -23,9 +23,11 @@ struct CrashRecovery {
         return try dropOtherFormats()
     }
 
-    /// Whether a reboot, or the end of a process that was making a layer, may have left files that no layer names.
+    /// Whether a reboot during writes, or the end of a process that was making a layer, may have left files that no layer names.
     func findsUnfinishedLayers() throws -> Bool {
-        guard let boot = Durability.bootID, try readFile(root + "/boot") == boot else { return true }
+        guard let mark = try readFile(root + "/boot"), mark == Durability.bootID || mark == Durability.cleanMark else {
+            return true
+        }
         return try ["work", "staging", "pulls"].contains { try !listDirectory(root + "/" + $0).isEmpty }
     }
 
@@ -42,6 +44,7 @@ struct CrashRecovery {
             let isFresh = stat(path, &status) == 0 && status.st_mtim.tv_sec > time(nil) - Self.partialPullMaxAgeSeconds
             if !isFresh || access(path + "/layer/manifest", F_OK) != 0 { FileTree.remove(path) }
         }
+        guard try readFile(root + "/boot") != Durability.cleanMark else { return }
         // On a full disk, the next start examines all loose files again.
         _ = try? FileDescriptor.create(root + "/boot", content: Durability.bootID ?? [])
     }
@@ -93,7 +96,7 @@ extension SnapshotStore {
         }
         for layer in layers {
             let keys = Set(try fileList(of: layer).files.map(\.key))
-            durability.noteWritten(keys)
+            try durability.noteWritten(keys)
             durability.syncLater(directory(of: layer), files: keys, in: self)
         }
     }

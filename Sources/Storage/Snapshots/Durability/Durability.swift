@@ -17,6 +17,8 @@ internal import Transfer
 final class Durability: Sendable {
     /// Up to this many new files are synced individually; for more, syncing the whole file system is cheaper.
     static let filesSyncedSinglyMax: Int = 32
+    /// What the store's file `boot` has in place of a boot ID while every loose file is synced.
+    static let cleanMark: [UInt8] = Array("clean\n".utf8)
     /// Identifies the page cache, which keeps all writes of a killed process; nil if it is unknown.
     static let bootID: [UInt8]? = FileDescriptor.text(at: "/proc/sys/kernel/random/boot_id").flatMap {
         $0.isEmpty ? nil : Array($0.utf8)
@@ -26,7 +28,12 @@ final class Durability: Sendable {
     private let writeBack: WriteBack
     private let unsyncedFiles: Mutex<Set<FileKey>> = Mutex([])
 
+    /// Whether `boot` may have the `cleanMark`, and the number of writes so far.
+    private let cleanness: Mutex<(isMarked: Bool, writes: Int)>
+    private var bootPath: String { writeBack.root + "/boot" }
+
     init(root: String, disk: DiskCalls) {
+        cleanness = Mutex(((try? readFile(root + "/boot")) == Self.cleanMark, 0))
         self.disk = disk
         writeBack = WriteBack(root: root, disk: disk)
     }
@@ -41,7 +48,33 @@ final class Durability: Sendable {
 
     // MARK: Loose files
 
-    func noteWritten(_ files: some Sequence<FileKey>) { unsyncedFiles.withLock { $0.formUnion(files) } }
+    /// Must be called before files become loose ones without a sync.
+    func noteWritten(_ files: some Sequence<FileKey>) throws(SnapshotError) {
+        try cleanness.withLock { cleanness throws(SnapshotError) in
+            if cleanness.isMarked {
+                // On a full disk it stays empty, which is as good.
+                let file: FileDescriptor = try .file(bootPath, O_WRONLY | O_CREAT | O_TRUNC, mode: 0o600)
+                try? file.writeAll(Self.bootID ?? [], name: bootPath)
+                try file.sync(bootPath, disk)
+            }
+            cleanness = (false, cleanness.writes + 1)
+            unsyncedFiles.withLock { $0.formUnion(files) }
+        }
+    }
+
+    /// Lets the start after a reboot skip the search for torn files, unless some are written meanwhile.
+    func markCleanLater() {
+        let before: Int? = cleanness.withLock { !$0.isMarked && unsyncedFiles.withLock(\.isEmpty) ? $0.writes : nil }
+        guard let before else { return }
+        // The deletions of unsynced files must reach the disk first.
+        writeBack.start { [self] in
+            cleanness.withLock { cleanness in
+                guard cleanness.writes == before else { return }
+                cleanness.isMarked = true
+                _ = try? FileDescriptor.create(bootPath, content: Self.cleanMark)
+            }
+        }
+    }
 
     /// Records that files are synced or deleted.
     func forget(_ files: Set<FileKey>) {
@@ -120,6 +153,12 @@ final class Durability: Sendable {
         guard !layers.allSatisfy(isDurable) else { return }
         try writeBack.sync()
         for unpacked in layers { noteFileSystemSynced(for: unpacked) }
+    }
+
+    /// Syncs a directory whose files have been written since `writes` began.
+    func sync(_ unpacked: UnpackedLayer, _ writes: PendingWrites) throws(SnapshotError) {
+        try writes.sync()
+        unpacked.update { $0.isSynced = true }
     }
 
     func syncLater(_ unpacked: UnpackedLayer) {

@@ -10,6 +10,8 @@ internal import Transfer
 struct LayerMaterializer: Sendable {
     /// Fewer entries are created on one thread.
     private static let parallelEntriesMin = 128
+    /// Enough to keep all CPUs busy.
+    private static let batchesMax: Int = 256
     /// The owner of a new file.
     private static let creator = (geteuid(), getegid())
 
@@ -24,22 +26,21 @@ struct LayerMaterializer: Sendable {
     /// Fills the directory `path` on all CPUs, and gives it the metadata of the manifest's root.
     func make(in path: String) throws(SnapshotError) {
         let (root, entries) = (try FileDescriptor.directory(path), manifest.entries)
-        let directories = entries.filter(\.isDirectory)
-        var finder = EntryFinder(root)
-        for entry in directories where !entry.path.isEmpty {
-            try finder.entry(at: entry.path).perform("mkdirat") { mkdirat($0, $1, 0o700) }
-        }
+        let made: [Int] = try makeDirectories(in: root)
         // One thread fills each directory, because Btrfs, XFS and tmpfs list it in the order of creation.
-        let groups = Dictionary(grouping: entries.indices.filter { !entries[$0].isDirectory }) {
-            entries.count < Self.parallelEntriesMin ? [] : split(entries[$0].path).parent
+        let groups = Dictionary(grouping: made.filter { !entries[$0].isDirectory }) {
+            made.count < Self.parallelEntriesMin ? [] : split(entries[$0].path).parent
         }.values.sorted { $0[0] < $1[0] }
-        try ParallelWork.forEach(groups.count) { group throws(SnapshotError) in
+        try ParallelWork.forEach(groups.count, inBatchesOf: 1 + groups.count / Self.batchesMax) {
+            batch throws(SnapshotError) in
             var finder = EntryFinder(root)
-            for index in groups[group] {
+            let open: FileStore.Descriptors = FileStore.Descriptors()
+            for index in groups[batch].joined() {
                 guard !isStopped() else { throw .cancelled }
-                try make(index, at: finder.entry(at: entries[index].path))
+                try make(index, at: finder.entry(at: entries[index].path), using: open)
             }
         }
+        var finder = EntryFinder(root)
         for entry in entries {
             guard let target = entry.linkTarget else { continue }
             guard entry.isBelowDev || manifest.entry(at: target)?.isUnpackedAsSocket != true else {
@@ -52,12 +53,31 @@ struct LayerMaterializer: Sendable {
         }
         // Directories come last, because creating their children changes their times.
         let implied = entries.first?.path.isEmpty == true ? [] : [SnapshotStore.defaultRoot]
-        for entry in (implied + directories).reversed() {
+        for entry in (implied + made.map { entries[$0] }.filter(\.isDirectory)).reversed() {
             try Self.setMetadata(of: entry, at: finder.entry(at: entry.path))
         }
     }
 
-    private func make(_ index: Int, at target: DirectoryEntry) throws(SnapshotError) {
+    /// Creates the directories, or moves them from an earlier version; returns the entries that have not moved with them.
+    private func makeDirectories(in root: FileDescriptor) throws(SnapshotError) -> [Int] {
+        let reused: ReusedDirectories? = indexed.flatMap { ReusedDirectories(for: $0.layer, with: manifest, in: store) }
+        defer { reused?.release() }
+        var (finder, made): (EntryFinder, [Int]) = (EntryFinder(root), [])
+        for (index, entry) in manifest.entries.enumerated() {
+            guard let reused, let indexed, reused.contains(entry) else {
+                made.append(index)
+                guard entry.isDirectory, !entry.path.isEmpty else { continue }
+                try finder.entry(at: entry.path).perform("mkdirat") { mkdirat($0, $1, 0o700) }
+                continue
+            }
+            guard entry.isDirectory, reused.isOutermost(entry) else { continue }
+            try reused.move(finder.entry(at: entry.path), of: indexed.layer, records: indexed.files)
+        }
+        return made
+    }
+
+    private func make(_ index: Int, at target: DirectoryEntry, using open: FileStore.Descriptors) throws(SnapshotError)
+    {
         let entry = manifest.entries[index]
         func makeNode(_ mode: mode_t, _ major: UInt32 = 0, _ minor: UInt32 = 0) throws(SnapshotError) {
             try target.perform("mknodat") { mknodat($0, $1, mode, DeviceNumber(major: major, minor: minor).encoded) }
@@ -66,7 +86,7 @@ struct LayerMaterializer: Sendable {
         case .directory, .hardlink: return
         case _ where indexed != nil && entry.isUnpackedAsSocket: try makeNode(S_IFSOCK | 0o600)
         case .whiteout: return try makeNode(S_IFCHR)
-        case .file(let size, let content): return try makeFile(index, size: size, content, at: target)
+        case .file(let size, let content): return try makeFile(index, size: size, content, at: target, using: open)
         case .symlink(let destination): try target.perform("symlinkat") { symlinkat(destination.cString, $0, $1) }
         case .characterDevice(let major, let minor): try makeNode(S_IFCHR | 0o600, major, minor)
         case .blockDevice(let major, let minor): try makeNode(S_IFBLK | 0o600, major, minor)
@@ -76,17 +96,20 @@ struct LayerMaterializer: Sendable {
     }
 
     private func makeFile(
-        _ index: Int, size: Int64, _ content: ChunkedContent, at target: DirectoryEntry
+        _ index: Int, size: Int64, _ content: ChunkedContent, at target: DirectoryEntry,
+        using open: FileStore.Descriptors
     ) throws(SnapshotError) {
         let (entry, record) = (manifest.entries[index], indexed?.files[index])
-        if let indexed, let record, try store.files.take(record, size: size, to: target, of: indexed.layer) {
+        if let indexed, let record,
+            let status = try store.files.take(record, size: size, to: target, of: indexed.layer, using: open)
+        {
             let file = try target.directory.file(beneath: target.name, O_RDONLY | O_NONBLOCK)
             let earlier = ExtendedAttributes.exist(on: file) == false ? [] : try LayerAttributes.read(target)
             // SELinux lets nobody remove a label.
             for name in earlier.map(\.name) where !name.elementsEqual("security.selinux".utf8) {
                 try LayerAttributes.remove(name, at: target)
             }
-            return try Self.setMetadata(of: entry, on: file, isNew: false)
+            return try Self.setMetadata(of: entry, on: file, isNew: false, replacing: earlier.isEmpty ? status : nil)
         }
         let flags = O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC
         let file = FileDescriptor(try target.perform("openat") { openat($0, $1, flags, 0o600) })
@@ -103,12 +126,17 @@ struct LayerMaterializer: Sendable {
 
     /// Sets the metadata of an open file.
     ///
-    /// `isNew` means that this process created the file and still owns it.
-    static func setMetadata(of entry: LayerEntry, on file: FileDescriptor, isNew: Bool) throws(SnapshotError) {
-        if !isNew || (entry.uid, entry.gid) != creator {
-            guard fchown(file.number, entry.uid, entry.gid) == 0 else { throw .last("fchown", entry.displayPath) }
+    /// `isNew` means that this process created the file and still owns it. With its present `status`, equal values are skipped.
+    static func setMetadata(
+        of entry: LayerEntry, on file: FileDescriptor, isNew: Bool, replacing status: stat? = nil
+    ) throws(SnapshotError) {
+        let hasOwner: Bool =
+            isNew ? (entry.uid, entry.gid) == creator : (entry.uid, entry.gid) == (status?.st_uid, status?.st_gid)
+        guard hasOwner || fchown(file.number, entry.uid, entry.gid) == 0 else {
+            throw .last("fchown", entry.displayPath)
         }
-        guard fchmod(file.number, mode_t(entry.mode)) == 0 else { throw .last("fchmod", entry.displayPath) }
+        let hasMode: Bool = hasOwner && status.map { $0.st_mode & 0o7777 } == mode_t(entry.mode)
+        guard hasMode || fchmod(file.number, mode_t(entry.mode)) == 0 else { throw .last("fchmod", entry.displayPath) }
         for attribute in entry.attributes {
             try LayerAttributes.set(attribute, on: file, entry.displayPath)
         }

@@ -2,6 +2,7 @@ package import ClusterModel
 internal import Files
 internal import Glibc
 package import OCI
+internal import Synchronization
 package import Tasks
 package import Transfer
 
@@ -65,14 +66,25 @@ package struct LayerVerifier: Sendable {
     ///
     /// This finds the damage that another program has done without reading any content, but not that of a disk.
     package func hasChangedFiles(_ layer: Digest, since time: Int64) throws -> Bool {
-        try store.files.keys(of: store.manifest(of: layer)).contains { key in
-            try store.files.firstCopy(of: key) { copy in
-                let changed = FileTime(copy.status.st_ctim)
-                // The files of an unpacked layer were moved there before its root got its metadata.
-                let moved = copy.place.flatMap { _ in copy.entry.directory.status }.map { FileTime($0.st_ctim) }
-                return changed.nanosecondsSince1970 > time && changed > moved ?? FileTime()
-            } ?? true
+        let keys: [FileKey] = store.files.keys(of: try store.manifest(of: layer))
+        let isChanged: Atomic<Bool> = Atomic(false)
+        let periods: [ClosedRange<Int64>] = store.files.looseningPeriods.withLock { $0.filter { $0.upperBound > time } }
+        try ParallelWork.forEach(keys.count, inBatchesOf: 1_024) { batch throws(SnapshotError) in
+            let open: FileStore.Descriptors = FileStore.Descriptors()
+            for key in keys[batch] {
+                let isIntact: Bool? = try store.files.firstCopy(of: key, using: open) { copy in
+                    let changed = FileTime(copy.status.st_ctim)
+                    guard changed.nanosecondsSince1970 > time else { return true }
+                    guard copy.place != nil else {
+                        return periods.contains { $0.contains(changed.nanosecondsSince1970) }
+                    }
+                    // The files of an unpacked layer were moved there before its root got its metadata.
+                    return changed <= copy.entry.directory.status.map { FileTime($0.st_ctim) } ?? FileTime()
+                }
+                if isIntact != true { return isChanged.store(true, ordering: .relaxed) }
+            }
         }
+        return isChanged.load(ordering: .relaxed)
     }
 
     /// Returns the layers that a mount of `chain` uses in place of some of the chain's own.

@@ -31,14 +31,18 @@ package struct DirectoryCopyPlan: Sendable {
     /// Adds the contents of the directory `source`, which is at or below the copied path, unless it does not qualify.
     ///
     /// `target` must be a new directory without extended attributes, and must stay empty until the commit. Paths are
-    /// relative to the root and contain no symbolic links.
-    package mutating func add(_ source: [UInt8], as target: [UInt8]) -> Bool {
+    /// relative to the root and contain no symbolic links. `isCopied` selects the entries; it gets their paths below
+    /// `source`, each with a leading slash.
+    package mutating func add(
+        _ source: [UInt8], as target: [UInt8], isCopied: (MergedTree.Node, ArraySlice<UInt8>) throws -> Bool
+    ) rethrows -> Bool {
         guard !excluded.contains(source), let node = tree.node(at: source), node.isDirectory else { return false }
         var pending = [(node: node, path: target)]
         while let directory = pending.popLast() {
             let prefix = directory.path + [UInt8(ascii: "/")]
             for child in directory.node.children {
                 let path = prefix + child.name
+                guard try isCopied(child.node, path[target.count...]) else { continue }
                 var entry = child.node.entry.at(path)
                 change(&entry)
                 entries.append(entry)

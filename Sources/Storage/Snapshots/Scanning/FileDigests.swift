@@ -17,16 +17,24 @@ package struct FileDigests: Sendable {
             modified = [status.st_mtim.tv_sec, status.st_mtim.tv_nsec]
             changed = [status.st_ctim.tv_sec, status.st_ctim.tv_nsec]
         }
+
+        func hash(into hasher: inout Hasher) { hasher.combine(inode) }
     }
 
     private var digests: [Stamp: ChunkedContent] = [:]
+
+    /// The files that have no extended attributes; setting one changes the ctime.
+    var withoutAttributes: Set<Stamp> = []
 
     package init() {}
 
     package var count: Int { digests.count }
 
     /// Adds the digests of other files.
-    package mutating func add(_ others: FileDigests) { digests.merge(others.digests) { own, _ in own } }
+    package mutating func add(_ others: FileDigests) {
+        digests.merge(others.digests) { own, _ in own }
+        withoutAttributes.formUnion(others.withoutAttributes)
+    }
 
     /// Blocks until no change of a file can get one of these stamps: for one clock tick, or two seconds at most.
     ///

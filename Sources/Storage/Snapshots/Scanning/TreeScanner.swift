@@ -56,6 +56,8 @@ struct TreeScanner {
     private var unreadLinks: [FileDigests.Stamp: Int] = [:]
     /// The directories and the files not in `unread` whose attributes are checked after the directory walk.
     private var unchecked: [Int] = []
+    /// The stamp of each regular file of a cache mount that may have attributes, by its entry.
+    private var stamps: [Int: FileDigests.Stamp] = [:]
 
     private struct Unread: Sendable {
         var entry: Int
@@ -89,7 +91,10 @@ struct TreeScanner {
         }
         guard let status = root.status else { throw .last("fstat", "/") }
         entries.append(try entry(of: DirectoryEntry(directory: root, name: [], path: []), status, isBare: false))
-        try addAttributes(to: readFiles(root) + uncheckedWithAttributes(root), root)
+        let withAttributes: [Int] = try readFiles(root) + uncheckedWithAttributes(root)
+        try addAttributes(to: withAttributes, root)
+        for index in withAttributes { stamps[index] = nil }
+        digests.withoutAttributes.formUnion(stamps.values)
         linkGroups()
     }
 
@@ -109,7 +114,13 @@ struct TreeScanner {
         // Few entries have attributes, and an open descriptor shows that faster than a `/proc` path.
         let defersAttributes = type == S_IFREG || type == S_IFDIR
         let entry = try entry(of: child, status, isBare: defersAttributes)
-        if defersAttributes, unread.last?.entry != entries.count { unchecked.append(entries.count) }
+        let stamp: FileDigests.Stamp? = form == .exact && type == S_IFREG ? FileDigests.Stamp(status) : nil
+        if let stamp, known.withoutAttributes.contains(stamp) {
+            digests.withoutAttributes.insert(stamp)
+        } else {
+            stamps[entries.count] = stamp
+            if defersAttributes, unread.last?.entry != entries.count { unchecked.append(entries.count) }
+        }
         guard !isStopped() else { throw .cancelled }
         if let why = rejectionReason?(entry) { throw .unsupported(path: entry.displayPath, why) }
         if entry.canHaveHardLinks, status.st_nlink > 1 {

@@ -61,10 +61,14 @@ struct LayerInventory: Sendable {
         if latest.count > 2 * Self.recentMax { latest.removeFirst(Self.recentMax) }
     }
 
-    /// The recently used layers, newest first, without duplicates.
-    var recent: [Digest] {
-        var seen: Set<Digest> = []
-        return latest.reversed().filter { sizes[$0] != nil && seen.insert($0).inserted }
+    /// Returns the layers that were used last, newest first, without duplicates.
+    func recent(_ count: Int = recentMax) -> [Digest] {
+        var (seen, layers): (Set<Digest>, [Digest]) = ([], [])
+        for layer in latest.reversed() where layers.count < count && sizes[layer] != nil && seen.insert(layer).inserted
+        {
+            layers.append(layer)
+        }
+        return layers
     }
 
     /// The layers of unknown size, in digest order.

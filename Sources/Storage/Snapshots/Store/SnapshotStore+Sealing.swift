@@ -4,18 +4,23 @@ internal import Files
 internal import Glibc
 package import OCI
 internal import Synchronization
-internal import Tasks
-internal import Transfer
+package import Tasks
+package import Transfer
 
 /// Files that the node has hashed, and that nothing writes to any more.
 struct NewFiles: Sendable {
     let root: String
     /// Their paths below `root`.
     var paths: [ChunkedContent: [UInt8]] = [:]
+    /// Whether `root` has nothing else that is needed, so that the store may take it whole.
+    var isDisposable: Bool = false
 }
 
 /// Atomic publication of layers.
 extension SnapshotStore {
+    /// Fewer files become loose ones in less time than a directory takes to be collected.
+    private static let filesMovedSinglyMax: Int = 1_000
+
     /// Moves a layer's `new` files into the store, syncs them, and publishes its manifest from `directory`.
     ///
     /// Its other files must be leased, or belong to pinned layers. `writes` began before the files were written.
@@ -41,7 +46,11 @@ extension SnapshotStore {
             // A pull has written it at its start.
             if access(directory.manifestPath, F_OK) != 0 { try directory.write(manifest) }
             try ChunkIndexFile.write(table ?? ChunkTable(manifest), to: directory.chunksPath)
-            try files.insert(moved, from: new.root)
+            if let writes, new.isDisposable, moved.count > Self.filesMovedSinglyMax {
+                try files.insert(directory: new.root, with: moved, for: manifest.id, writes)
+            } else {
+                try files.insert(moved, from: new.root)
+            }
             try directory.markSealed()
             let unsynced: Set<FileKey>? = try durability.sync(directory, files: keys, in: files, writes)
             try publish(directory, as: manifest, isDurable: unsynced == nil, chargedTo: account)
@@ -89,6 +98,19 @@ extension SnapshotStore {
         defer { staged.remove() }
         try staged.copyMissing(of: manifest.entries, from: FileLocations(of: manifest, at: path)) { false }
         return try staged.seal(manifest)
+    }
+
+    /// Creates a layer with only a copy of the file at `path`, which nothing writes to; `entry` makes its entry.
+    package func importFile(
+        _ path: String, chargedTo account: (any DiskAccount)?, as entry: (LayerEntry.Kind) -> LayerEntry
+    ) throws -> LayerDescriptor {
+        let source: FileDescriptor = try .file(path, O_RDONLY)
+        guard let size = source.status?.st_size else { throw SnapshotError.last("fstat", path) }
+        let staged: StagedLayer = try StagedLayer(in: self, chargedTo: account)
+        defer { staged.remove() }
+        let kind: LayerEntry.Kind = try staged.add(
+            copyOf: source, size: Int64(size), shown: Array(path.utf8.dropFirst()))
+        return try staged.seal(buildLayerManifest([entry(kind)]))
     }
 
     /// Lists the layers that are not known to be on disk yet.

@@ -21,7 +21,14 @@ package final class SnapshotStore: Sendable {
     private static let cachedEntriesMax = 300_000
     private static let cachedTreesMax = 64
 
+    /// The list of a larger layer takes longer to count than to read.
+    static let summarizedFilesMax: Int = 16
+    private static let summariesMax: Int = 16_384
+
     struct State {
+        /// What `diskUsage` has read of small layers; a layer's ID determines it.
+        var summaries: BoundedCache<Digest, (list: FileList, usage: TreeDiskUsage)> = BoundedCache(
+            capacity: summariesMax)
         var pins = LayerPinCounts()
         var manifests = ManifestCache(entriesMax: cachedEntriesMax)
         /// Merged trees by chain id, with the layers whose manifests they keep in memory.

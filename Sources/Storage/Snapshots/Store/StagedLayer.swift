@@ -35,7 +35,7 @@ package final class StagedLayer: Sendable {
     private let charged: DiskWrite
     private let lease: Mutex<FileStore.Lease?>
     private let new: Mutex<NewFiles>
-    private let numbers = Atomic(0)
+    private let files: StagedFiles
 
     /// Creates a staging directory; any that a crash leaves are removed at the next start.
     package init(in store: SnapshotStore, chargedTo account: (any DiskAccount)?) throws {
@@ -44,7 +44,8 @@ package final class StagedLayer: Sendable {
         path = store.stagingPath()
         writes = try store.durability.beginWrites()
         lease = Mutex(FileStore.Lease(in: store.files))
-        new = Mutex(NewFiles(root: path))
+        files = StagedFiles(root: path + "/files")
+        new = Mutex(NewFiles(root: files.root, isDisposable: true))
         try makeDirectory(path)
     }
 
@@ -69,7 +70,7 @@ package final class StagedLayer: Sendable {
             file.buffer.withUnsafeBytes { chunker.update($0) }
             return try finish(file, as: chunker.finish())
         }
-        try extend(spilled.descriptor, to: file.size)
+        try StagedFiles.extend(spilled.descriptor, to: file.size, path)
         let hash = store.checksums.recording(ParallelWork.hash)
         let content = try FileContent.chunked(spilled.descriptor, size: file.size, spilled.name, hashing: hash)
         return try finish(file, as: content)
@@ -79,14 +80,15 @@ package final class StagedLayer: Sendable {
     @discardableResult
     func finish(_ file: File, as content: ChunkedContent) throws -> LayerEntry.Kind {
         try charged.add(Self.fileBytesMin)
-        var file = file
         let kind = LayerEntry.Kind.file(size: file.size, content: content)
-        if isMissing(kind) {
-            try extend(spill(&file), to: file.size)
-            new.withLock { [name = file.spilled?.name] in $0.paths[content] = name }
-        } else if let name = file.spilled?.name {
-            unlink(path + display(name))
+        guard isMissing(kind) else {
+            if let name = file.spilled?.name { unlink(files.root + display(name)) }
+            return kind
         }
+        if let spilled = file.spilled { try StagedFiles.extend(spilled.descriptor, to: file.size, path) }
+        let name: [UInt8] = try file.spilled?.name ?? files.add(file.buffer)
+        writes.add(Int64(file.buffer.count))
+        new.withLock { $0.paths[content] = name }
         return kind
     }
 
@@ -97,6 +99,19 @@ package final class StagedLayer: Sendable {
         return try finish(file)
     }
 
+    /// Hashes a file that nothing writes to, and copies it unless the store has its content.
+    func add(copyOf source: FileDescriptor, size: Int64, shown: [UInt8]) throws -> LayerEntry.Kind {
+        try charged.add(size)
+        let hash: ContentChunker.HashRanges = store.checksums.recording(ParallelWork.hash)
+        let content: ChunkedContent = try FileContent.chunked(source, size: size, shown, hashing: hash)
+        let kind: LayerEntry.Kind = .file(size: size, content: content)
+        guard isMissing(kind) else { return kind }
+        let (name, file) = try files.create()
+        try FileContent.copy(from: source, to: file, size: size, shown)
+        new.withLock { $0.paths[content] = name }
+        return kind
+    }
+
     /// Copies and verifies those of the files that the store lacks, on all CPUs.
     func copyMissing(
         of entries: [LayerEntry], from sources: FileLocations, isStopped: @Sendable () -> Bool
@@ -105,7 +120,7 @@ package final class StagedLayer: Sendable {
             guard !isStopped() else { throw .cancelled }
             for entry in entries[batch] {
                 guard case .file(let size, let content) = entry.kind, isMissing(entry.kind) else { continue }
-                let (name, file) = try makeFile()
+                let (name, file) = try files.create()
                 try FileContent.copy(from: sources.open(content, shown: entry.path), to: file, size: size, entry.path)
                 // SHA-256, not a checksum: a step may have changed the file, and other scopes will rely on this copy.
                 let hash = store.checksums.recording(ContentChunker.hash)
@@ -146,6 +161,7 @@ package final class StagedLayer: Sendable {
     /// Stores the layer; with `defersSync`, one with many new files becomes durable shortly afterwards.
     @discardableResult
     func seal(_ manifest: LayerManifest, defersSync: Bool = false) throws(SnapshotError) -> LayerDescriptor {
+        try files.flush()
         try store.seal(
             manifest, in: LayerDirectory(path: path + "/layer"), new: new.withLock(\.self), defersSync ? nil : writes,
             chargedTo: charged.account)
@@ -155,6 +171,7 @@ package final class StagedLayer: Sendable {
 
     /// Removes the staging directory.
     package func remove() {
+        files.cancel()
         FileTree.remove(path)
         lease.withLock { $0 = nil }
         charged.end()
@@ -166,26 +183,14 @@ package final class StagedLayer: Sendable {
         return !store.files.contains(key) && new.withLock { $0.paths[content] == nil }
     }
 
-    private func makeFile() throws(SnapshotError) -> (name: [UInt8], descriptor: FileDescriptor) {
-        let name = "\(numbers.add(1, ordering: .relaxed).newValue)"
-        return (Array(name.utf8), try FileDescriptor.file(path + "/" + name, O_RDWR | O_CREAT | O_EXCL, mode: 0o600))
-    }
-
     /// Moves a file from memory to the disk, unless it is there.
     private func spill(_ file: inout File) throws -> FileDescriptor {
         if let spilled = file.spilled { return spilled.descriptor }
-        let made = try makeFile()
+        let made = try files.create()
         try file.buffer.withUnsafeBytes { try made.descriptor.writeSparse($0, at: 0, path) }
         writes.add(Int64(file.buffer.count))
         file.spilled = made
         file.buffer = []
         return made.descriptor
-    }
-
-    /// A file may end in a hole.
-    private func extend(_ file: FileDescriptor, to size: Int64) throws(SnapshotError) {
-        guard file.status?.st_size == off_t(size) || ftruncate(file.number, off_t(size)) == 0 else {
-            throw .last("ftruncate", path)
-        }
     }
 }
