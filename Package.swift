@@ -190,7 +190,7 @@ let package = Package(
             "ImageSource", in: "Sources/Source",
             [
                 "Admission", "Archive", "ClusterModel", "ContentStore", "Files", "GoFormats", "HTTP", "Interfaces",
-                "OCI", "Registry", "Signatures", "Snapshots", "Tasks", "Telemetry",
+                "OCI", "Registry", "Signatures", "Snapshots", "Tasks", "Telemetry", "Transfer",
             ]),
         target(
             "Exporters", in: "Sources/Exporter",

@@ -68,6 +68,23 @@ import Testing
         }
     }
 
+    @Test func `the blob of an unchanged file is read only if its layer is gone, and then verified`() async throws {
+        try await Self.withSource { request in
+            request.header("If-None-Match") == "\"1\"" ? LoopbackHTTPServer.Response(304) : Self.file
+        } _: { server, node, source in
+            func build() async throws -> (file: HTTPFile, chain: LayerChain) {
+                let file = try await source.resolve(
+                    "http://\(server.host)/f", attributes: HTTPAttributes(attributes: [:]), context: OperationContext())
+                return (file, try await source.tree(of: file))
+            }
+            let first = try await build()
+            try Data("date".utf8).write(to: URL(fileURLWithPath: node.content.path(of: first.file.digest)))
+            #expect(try await build().chain == first.chain && server.requests.map(\.method) == ["GET", "HEAD"])
+            try node.snapshots.remove(first.chain.layers[0].id)
+            #expect(try await build().chain == first.chain && server.requests.map(\.method) == ["GET", "HEAD", "GET"])
+        }
+    }
+
     @Test func `a response without a body does not make a private download public`() async throws {
         try await Self.withSource { request in
             if request.header("Authorization") != nil { return Self.file }

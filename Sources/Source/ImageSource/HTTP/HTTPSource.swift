@@ -10,12 +10,13 @@ package import OCI
 package import Snapshots
 internal import Synchronization
 internal import Tasks
+internal import Transfer
 
 /// The HTTP source (`http://`, `https://`): downloads a file once, and revalidates it in later builds.
 package final class HTTPSource: Sendable {
     /// Some servers allow or log builders by user agent, and BuildKit's clients look for its name.
     private static let userAgent = "peerbuild (like buildkit/v0)"
-    private static let pieceBytes = 1 << 20
+    private static let layersMax: Int = 4_096
 
     private let client: HTTPClient
     private let limits: @Sendable (BuildIdentity?) -> HTTPLimits
@@ -24,6 +25,9 @@ package final class HTTPSource: Sendable {
     private let cache: HTTPSourceCache
     /// Resolved URLs, which stay fixed for the rest of a session.
     private let sessionCache = Mutex(SessionCache<Digest, HTTPSourceCache.Entry>())
+
+    /// The layers that `tree` has made.
+    private let layers: Mutex<BoundedCache<HTTPFile, LayerDescriptor>> = Mutex(BoundedCache(capacity: layersMax))
 
     /// Creates a source that stores the validators of past downloads in `cacheDirectory`, which is created if
     /// necessary.
@@ -76,7 +80,7 @@ package final class HTTPSource: Sendable {
         let requestKey = HTTPSourceCache.requestKey(url, attributes)
         let known = sessionCache.withLock { $0[anyOf: sessions, requestKey] }
         let entry: HTTPSourceCache.Entry
-        if let known, try await content.hasIntact(known.digest) {
+        if let known, try await has(known, of: url, attributes) {
             entry = known
         } else {
             entry = try await current(url, attributes, context)
@@ -139,7 +143,7 @@ package final class HTTPSource: Sendable {
 
     /// Hashes a downloaded file in the way that its signature requires.
     package func hash(of file: HTTPFile, as request: SuffixedHash.Request) async throws -> SuffixedHash {
-        let reader = try content.reader(of: file.digest)
+        let reader = try await intactReader(of: file)
         return try await BlockingThread.runPooled {
             var hasher = SuffixedHasher(request)
             try reader.scan { piece in
@@ -152,31 +156,43 @@ package final class HTTPSource: Sendable {
 
     /// Creates a layer that contains only the downloaded file; equal files produce equal layers on every node.
     package func tree(of file: HTTPFile) async throws -> LayerChain {
-        try await BlockingThread.run { [self] in
-            let charged = DiskWrite(chargedTo: .current)
-            defer { charged.end() }
-            try charged.add(content.size(of: file.digest))
-            let work = try snapshots.prepare(over: .scratch, chargedTo: .current)
-            defer { snapshots.discard(work) }
-            try write(file, below: work.path)
-            return LayerChain(try snapshots.commit(work).map { [$0] } ?? [])
+        if let layer = storedLayer(of: file) {
+            DiskWrite.account?.used(snapshots.path(of: layer.id))
+            return LayerChain([layer])
         }
+        _ = try await intactReader(of: file)
+        let path: String = content.path(of: file.digest)
+        let layer: LayerDescriptor = try await BlockingThread.run { [snapshots] in
+            try snapshots.importFile(path, chargedTo: .current) { kind in
+                // To chown(2), the owner -1 means no change.
+                LayerEntry(
+                    path: Array(file.filename.utf8), mode: UInt16(file.mode), uid: file.uid == .max ? 0 : file.uid,
+                    gid: file.gid == .max ? 0 : file.gid,
+                    modified: FileTime(seconds: file.modified ?? 0, nanoseconds: 0), kind: kind)
+            }
+        }
+        layers.withLock { $0[file] = layer }
+        return LayerChain([layer])
     }
 
-    private func write(_ file: HTTPFile, below root: String) throws {
-        let reader = try content.reader(of: file.digest)
-        let path = root + "/" + file.filename
-        let target = try FileDescriptor.open(path, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW, mode: 0o600)
-        for offset in stride(from: 0, to: reader.size, by: Self.pieceBytes) {
-            try target.writeAll(reader.bytes(at: offset, count: Self.pieceBytes), name: path)
+    private func storedLayer(of file: HTTPFile) -> LayerDescriptor? {
+        layers.withLock { $0[file] }.flatMap { snapshots.contains($0.id) ? $0 : nil }
+    }
+
+    /// Whether an earlier download can be used; its blob is verified only if it is going to be read.
+    private func has(_ entry: HTTPSourceCache.Entry, of url: String, _ attributes: HTTPAttributes) async throws -> Bool
+    {
+        guard attributes.signature == nil, storedLayer(of: entry.file(url: url, attributes: attributes)) != nil else {
+            return try await content.hasIntact(entry.digest)
         }
-        // Set the owner first: chown clears the setuid bit.
-        guard fchown(target.number, file.uid, file.gid) == 0 else { throw SystemError("fchown", path, code: errno) }
-        guard fchmod(target.number, mode_t(file.mode)) == 0 else { throw SystemError("fchmod", path, code: errno) }
-        let time = timespec(tv_sec: Int(file.modified ?? 0), tv_nsec: 0)
-        guard futimens(target.number, [time, time]) == 0 else { throw SystemError("futimens", path, code: errno) }
-        guard chmod(root, 0o755) == 0 else { throw SystemError("chmod", root, code: errno) }
-        guard utimensat(AT_FDCWD, root, [time, time], 0) == 0 else { throw SystemError("utimensat", root, code: errno) }
+        // This marks the blob as used.
+        return (try? content.reader(of: entry.digest)) != nil
+    }
+
+    /// Verifies a blob and opens it; a damaged one is deleted, so that the next build downloads it again.
+    private func intactReader(of file: HTTPFile) async throws -> BlobReader {
+        _ = try await content.hasIntact(file.digest)
+        return try content.reader(of: file.digest)
     }
 
     private func current(
@@ -186,7 +202,7 @@ package final class HTTPSource: Sendable {
         let requestKey = HTTPSourceCache.requestKey(url, attributes)
         let key = upload == nil ? HTTPSourceCache.key(url, attributes) : requestKey
         var known = cache.entry(for: key, in: context.scope)
-        if let digest = known?.digest, try await !content.hasIntact(digest) { known = nil }
+        if let entry = known, try await !has(entry, of: url, attributes) { known = nil }
         if let upload {
             // The client can upload the content only once, but a build reads it several times.
             if let known { return known }
@@ -201,7 +217,7 @@ package final class HTTPSource: Sendable {
         // A public download that matches the checksum is reusable with any file name, mode or owner.
         for entry in [known, cache.entry(for: requestKey, in: context.scope)].compactMap(\.self)
         where entry.isPublic == true && entry.digest == attributes.checksum {
-            guard try await content.hasIntact(entry.digest) else { continue }
+            guard try await has(entry, of: url, attributes) else { continue }
             if limits.maySkipRequest(to: url) { return entry }
             // This shows that the egress rules allow the server and its redirects.
             var probe = request
