@@ -12,7 +12,7 @@ final class DecodedOutputsCache: Sendable {
     /// The maximum total size of the cached texts.
     ///
     /// Decoded values take about twice as much.
-    static let bytesMax = 256 << 10
+    static let bytesMax = 2 << 20
 
     private let entries = Mutex(BoundedCache<CacheKey, (text: String, outputs: [LayerChain?])>(capacity: bytesMax))
 

@@ -46,6 +46,8 @@ package struct Coordinator: Sendable {
     let containers: ContainerHost
     /// Tracks the requests that produced the inputs that builds pass to each other.
     let inputProvenance = InputProvenance()
+    let recentListings: RecentListings = RecentListings()
+    let buildKitDigests: BuildKitDigestCache = BuildKitDigestCache()
     let blobs: ContentStore
     let disk: GarbageCollector
     let shares: NodeShares

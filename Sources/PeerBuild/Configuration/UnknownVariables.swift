@@ -40,6 +40,8 @@ enum UnknownVariables {
 
     /// Returns a warning for each variable that resembles one of a client, or a build option that `attributes` lack.
     static func checkClient(_ environment: [String: String], attributes: [String: String]) -> [String] {
+        // The list of settings takes a millisecond to make.
+        guard environment.keys.contains(where: { $0.hasPrefix(prefix) }) else { return [] }
         let settings: Set<String> = Set(NodeConfiguration.settings.compactMap(\.variable))
         let names: [String] = (others.sorted() + BuildOption.names).map { $0.lowercased() }
         return environment.keys.sorted().compactMap { variable in

@@ -63,9 +63,15 @@ package struct HistoryLimits: Sendable, Hashable {
 
     /// Returns the references that have expired at `now`, in nanoseconds since 1970.
     package func expired(of entries: some Sequence<HistoryEntry>, at now: Int64) -> [String] {
-        let newestFirst = entries.sorted { ($0.created, $0.reference) > ($1.created, $1.reference) }
         let nanoseconds = age.components.seconds.multipliedReportingOverflow(by: 1_000_000_000)
         let oldest = nanoseconds.overflow ? Int64.min : now.subtractingReportingOverflow(nanoseconds.partialValue).0
+        // Each build asks, and mostly nothing has expired.
+        let all: [HistoryEntry] = Array(entries)
+        let mayBeOld: Bool = all.contains {
+            $0.isDeleted ? $0.created < now - Self.deletionAge : $0.completed ?? now < oldest
+        }
+        guard mayBeOld || share(of: all.reduce(Usage()) { $0.adding($1) }) > 1 else { return [] }
+        let newestFirst = all.sorted { ($0.created, $0.reference) > ($1.created, $1.reference) }
         let teams = Dictionary(
             uniqueKeysWithValues: Set(newestFirst.map(\.scope)).map { ($0, scopes.owner(of: $0).team) })
         var records: [DiskOwner: Int] = [:]

@@ -208,7 +208,9 @@ package final class HistoryStore: Sendable {
     func removeUnwanted(_ gone: [HistoryEntry]) {
         // Hold the lock throughout, because a concurrent new record may have the same blob.
         state.withLock { state in
-            state.unwanted.formUnion(gone.flatMap { $0.blobs.map(\.digest) })
+            // A record that is stored still needs its blobs.
+            let removed: [HistoryEntry] = gone.filter { state.entries[$0.reference]?.blobs != $0.blobs }
+            state.unwanted.formUnion(removed.flatMap { $0.blobs.map(\.digest) })
             guard !state.unwanted.isEmpty else { return }
             for entry in state.entries.values { state.unwanted.subtract(entry.blobs.map(\.digest)) }
             for blob in state.unwanted {

@@ -22,10 +22,10 @@ import Transfer
         try #require(symlink("../outside", root + "/\u{fffd}") == 0)
         let store = try SnapshotStore(root: directory + "/store")
         let node = try #require(try store.tree(of: LayerChain([store.importDirectory(root)])).node(at: name))
-        #expect(try VertexKeys.digest(of: node, header: [], in: store) == Digest.of("inside".utf8))
+        #expect(try BuildKitDigestCache.digest(of: node, header: [], in: store) == Digest.of("inside".utf8))
         let task = Task {
             withUnsafeCurrentTask { $0?.cancel() }
-            return try VertexKeys.digest(of: node, header: [], in: store)
+            return try BuildKitDigestCache.digest(of: node, header: [], in: store)
         }
         await #expect(throws: CancellationError.self) { try await task.value }
     }

@@ -80,7 +80,8 @@ final class Build: BuildHandle {
         blobs = node.blobs.lease(for: diskAccount)
         debugSnapshots = DebugSnapshots(LayerPins(node.snapshots))
         keys = VertexKeys(
-            metadata: node.metadata.serving(request.identity), snapshots: node.snapshots, session: request.session)
+            metadata: node.metadata.serving(request.identity), snapshots: node.snapshots,
+            digestCache: node.buildKitDigests, session: request.session)
         requests = RequestLog(
             node.inputProvenance.call(
                 to: request.frontend, attributes: request.attributes, inputs: request.inputs, by: request.identity))

@@ -15,7 +15,7 @@ internal import Transfer
 
 /// Computes and caches BuildKit's cache keys for the vertices of one build.
 ///
-/// Only remote caches need them. They cost a second read of the files that steps copy.
+/// Only remote caches need them.
 actor VertexKeys {
     struct Keys: Sendable {
         /// An image has one key by its manifest and one by its layers.
@@ -28,6 +28,7 @@ actor VertexKeys {
 
     private let metadata: SourceMetadata
     private let snapshots: SnapshotStore
+    private let digestCache: BuildKitDigestCache
     private let session: (any ClientSession)?
     private var operations: [VertexID: [BuildKitKey]] = [:]
     /// By input, each with the id of the snapshot that was read, because an input's result may change.
@@ -35,7 +36,11 @@ actor VertexKeys {
     /// The content records that caches report for inputs whose snapshots are not on this node.
     private var learned: [VertexID: [Int: Set<Digest>]] = [:]
 
-    init(metadata: SourceMetadata, snapshots: SnapshotStore, session: (any ClientSession)?) {
+    init(
+        metadata: SourceMetadata, snapshots: SnapshotStore, digestCache: BuildKitDigestCache,
+        session: (any ClientSession)?
+    ) {
+        self.digestCache = digestCache
         self.metadata = metadata
         self.snapshots = snapshots
         self.session = session
@@ -68,7 +73,10 @@ actor VertexKeys {
             }
             guard let part else { continue }
             let isLocalSource = views[view.inputs[index].vertex]?.isLocalSource == true
-            digests[index] = await digest(read, of: part, isLocalSource: isLocalSource).map { (tree.chain.id, $0) }
+            // If the selected files do not exist, the vertex has only its other keys.
+            let digest: Digest? = try? await digestCache.digest(
+                of: read, in: part, isLocalSource: isLocalSource, scope: metadata.build?.scope ?? .root, snapshots)
+            digests[index] = digest.map { (tree.chain.id, $0) }
         }
         contents[view.id] = digests
         keys.contents = (learned[view.id] ?? [:]).mapValues { $0.sorted() }
@@ -105,49 +113,6 @@ actor VertexKeys {
         else { return [] }
         let object = request.keepsGitDirectory ? commit.object : commit.commit ?? commit.object
         return [BuildKitKey.git(request, ref: commit.ref, object: object)]
-    }
-
-    /// Nil if the selected files do not exist; the vertex then has only its other keys.
-    private nonisolated func digest(
-        _ read: [ContentSelection], of chain: LayerChain, isLocalSource: Bool
-    ) async -> Digest? {
-        try? await Computation.run { [snapshots] in
-            // Images have programs with hundreds of hard links; each file is read once.
-            var known: [FileContent: Digest] = [:]
-            let digests = BuildKitDigest(try snapshots.tree(of: chain), isLocalSource: isLocalSource) {
-                guard case .file(_, let content) = $0.kind else {
-                    return try Self.digest(of: $0, header: $1, in: snapshots)
-                }
-                let file = FileContent(header: $1, content: content)
-                if let digest = known[file] { return digest }
-                let digest = try Self.digest(of: $0, header: $1, in: snapshots)
-                known[file] = digest
-                return digest
-            }
-            return try digests.digest(of: read)
-        }
-    }
-
-    /// The inputs of a file's digest.
-    private struct FileContent: Hashable {
-        var header: [UInt8]
-        var content: ChunkedContent
-    }
-
-    /// The read buffer size.
-    private static let pieceBytes = 8 << 20
-
-    /// Hashes a header and the content of a file.
-    static func digest(of node: MergedTree.Node, header: [UInt8], in snapshots: SnapshotStore) throws -> Digest {
-        guard case .file(let size, _) = node.kind else { return Digest.of(header) }
-        var hasher = DigestHasher()
-        hasher.update(header)
-        for offset in stride(from: 0, to: size, by: pieceBytes) {
-            try Task.checkCancellation()
-            let range = offset..<min(size, offset + Int64(pieceBytes))
-            hasher.update(try LayerVerifier(of: snapshots).read(node, range: range))
-        }
-        return hasher.finish()
     }
 }
 

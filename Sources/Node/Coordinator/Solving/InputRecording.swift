@@ -29,12 +29,14 @@ struct InputRecording: Sendable {
     let lostWriters: [CacheKey: Lineage.Run]
     let progress: BuildProgress
     let snapshots: SnapshotStore
+    let recentListings: RecentListings
 
     /// The solver must still hold the build.
     init(of build: Build) async {
         request = build.request
         progress = build.progress
         snapshots = build.node.snapshots
+        recentListings = build.node.recentListings
         graphs = build.graphs.sorted { ($0.key.count, $0.key) < ($1.key.count, $1.key) }.map(\.value)
         outcomes = await build.node.solver.outcomes(for: build.id)
         contents = await build.node.solver.contentDigests(for: build.id)
@@ -54,7 +56,7 @@ struct InputRecording: Sendable {
             vertices.append(vertex)
         }
         let secrets = secrets(in: vertices)
-        var (inputs, lister) = (BuildInputs(), Lister(snapshots: snapshots))
+        var (inputs, lister) = (BuildInputs(), Lister(snapshots: snapshots, recent: recentListings))
         for vertex in vertices {
             var taken: [StepRecord.Input] = []
             for (index, dependency) in InputDependency.all(of: vertex).enumerated() {
@@ -139,14 +141,18 @@ struct InputRecording: Sendable {
         private var indexes: [Part: Int] = [:]
         private var remainingBytes = BuildInputs.listingBytesMax
 
-        init(snapshots: SnapshotStore) { self.snapshots = snapshots }
+        private let recent: RecentListings
+
+        init(snapshots: SnapshotStore, recent: RecentListings) {
+            self.snapshots = snapshots
+            self.recent = recent
+        }
 
         mutating func list(_ selections: [ContentSelection], of chain: LayerChain) -> Int? {
             let part = Part(tree: chain.id, selections: selections)
             if let position = indexes[part] { return position }
             // Leaves a quarter of the budget for later steps.
-            guard let tree = try? snapshots.tree(of: chain),
-                let listing = ContentListing(of: tree, selections, bytesMax: remainingBytes / 4 * 3)
+            guard let listing = recent.listing(of: selections, in: chain, bytesMax: remainingBytes / 4 * 3, snapshots)
             else { return nil }
             remainingBytes -= listing.bytes.count
             indexes[part] = listings.count
