@@ -100,6 +100,20 @@ struct SlotQueueTests {
         #expect(started(cpus: 0, lends: false) == 4 && started(cpus: 0, of: Account(untrusted: ["shop", "pr-1"])) == 4)
     }
 
+    @Test func `steps lend their slots by what they use now, while half of the memory is free`() {
+        func started(cpus: Double, heldBytes: Int64 = 0, estimate: Double? = nil) -> Int {
+            var bench = Bench(slots: 2)
+            bench.queue = SlotQueue(slots: 2, lendsSlots: true)
+            bench.send(.memoryChanged(bytes: 100))
+            bench.send(.memoryHeld(bytes: heldBytes))
+            bench.ask(Self.step("a", cpus: estimate), times: 40)
+            for ticket in 1...40 { bench.send(.measured(ticket, cpus: cpus)) }
+            return bench.started.count
+        }
+        #expect([1, 0.5, 0].map { started(cpus: $0) } == [2, 4, 16])
+        #expect(started(cpus: 0, estimate: 1) == 16 && started(cpus: 0, heldBytes: 51) == 2)
+    }
+
     @Test func `one high-priority build at a time gets the priority slot of a full node`() {
         var bench = Bench(slots: 1)
         bench.queue = SlotQueue(slots: 1, hasPrioritySlot: true)

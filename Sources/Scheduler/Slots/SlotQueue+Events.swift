@@ -12,6 +12,8 @@ extension SlotQueue {
         ///
         /// It counts if it exceeds their estimates.
         case memoryHeld(bytes: Int64)
+        /// A running step now uses or waits for this many CPUs.
+        case measured(Ticket, cpus: Double)
         /// The time in `wakeAt` has been reached.
         case woke
     }

@@ -23,6 +23,7 @@ internal import Solver
 ///   tenant, because the worker ends them when others need their memory. A trusted step that has waited `overtakingMax`
 ///   for memory goes before all of its priority, except those that leave room for it or end before it could start.
 /// - **CPU.** With `lendsSlots`, trusted steps that use less than one CPU lend the rest of their slots to further steps.
+///   What a step uses now counts while half of the memory is free, and otherwise its estimate.
 ///
 /// If no step is running, a waiting step always starts. The rules for builds apply to every other `SlotGroup` too.
 package struct SlotQueue: Sendable {
@@ -58,6 +59,9 @@ package struct SlotQueue: Sendable {
     /// A step keeps at least this part of its slot, because it also uses the disk and the network.
     private static let slotShareMin = 0.25
 
+    /// The same for a step that is measured, and so takes its slot back as soon as it works.
+    private static let measuredSlotShareMin: Double = 0.1
+
     /// Within a priority and a tenant, the lowest rank starts first.
     private typealias Rank = (size: Int, running: Int, turn: Double, origin: Int, arrival: Int)
 
@@ -67,6 +71,8 @@ package struct SlotQueue: Sendable {
         var isSpare: Bool
         /// Whether the step overtook one that was waiting for memory.
         var hasOvertaken: Bool
+        /// The CPUs that it uses now; nil before the first measurement.
+        var cpus: Double?
     }
 
     private struct Tenant: Sendable {
@@ -137,12 +143,16 @@ package struct SlotQueue: Sendable {
     /// The regular slots, including those that the running steps lend.
     package var effectiveSlots: Int {
         guard lendsSlots else { return slots }
+        // Nothing tells how much memory a step is going to need on its first run.
+        let hasMemory: Bool = heldBytes <= (memoryBytes ?? .max) / 2
         // In hundredths, so that the order of the sum does not matter.
         let lent = running.reduce(0) { sum, step in
-            guard let cpus = step.value.request.estimate?.cpus, !step.value.request.account.isUntrusted,
-                !step.value.isSpare, !extraTickets.contains(step.key)
-            else { return sum }
-            return sum + Int(100 * (1 - min(1, max(Self.slotShareMin, cpus))))
+            guard !step.value.request.account.isUntrusted, !step.value.isSpare, !extraTickets.contains(step.key) else {
+                return sum
+            }
+            let measured: Double? = hasMemory ? step.value.cpus.map { max(Self.measuredSlotShareMin, $0) } : nil
+            let estimated: Double? = step.value.request.estimate?.cpus.map { max(Self.slotShareMin, $0) }
+            return sum + Int(100 * (1 - min(1, measured ?? estimated ?? 1)))
         }
         return slots + (lent + 50) / 100
     }
@@ -173,6 +183,7 @@ package struct SlotQueue: Sendable {
             memoryBytes = bytes
             untrustedMemoryBytes = untrusted
         case .memoryHeld(let bytes): heldBytes = bytes
+        case .measured(let ticket, let cpus): running[ticket]?.cpus = cpus
         case .woke: break
         }
         var effects: [Effect] = []

@@ -27,6 +27,7 @@ final class ResourceMonitor {
         var writes: PendingWrites?
         var scopeTimeout: Duration?
         var reportCPUTime: (@Sendable (Duration) -> Void)?
+        var reportCPUs: (@Sendable (Double) -> Void)?
 
         fileprivate var diskInterval: Duration { min(freeSpace.interval, disk?.interval ?? freeSpace.interval) }
     }
@@ -34,6 +35,10 @@ final class ResourceMonitor {
     /// The exit code of a process that was killed.
     static let killedCode: Int32 = 137
     private static let memoryInterval = Duration.milliseconds(250)
+    /// The first interval between measurements of the CPUs; each further one is longer, up to `memoryInterval`.
+    private static let cpuIntervalMin: Duration = .milliseconds(50)
+    /// A smaller change in the use of CPUs is not reported.
+    private static let cpusChangeMin: Double = 0.05
 
     /// The limit for which the container must be killed, or has failed.
     private(set) var violation: LimitViolation?
@@ -48,7 +53,10 @@ final class ResourceMonitor {
     private let start = SuspendingClock.now
     private var memoryDue: SuspendingClock.Instant
     private var diskDue: SuspendingClock.Instant
+    private var cpuDue: SuspendingClock.Instant
     private var cpuTime = Duration.zero
+    private var cpuTimeAtMemoryCheck: Duration = .zero
+    private var reportedCPUs: Double?
     private var cpuWait: CPUWaitMonitor
     private var cpuReadAt: SuspendingClock.Instant
     private var processBytesMax: Int64 = 0
@@ -60,6 +68,7 @@ final class ResourceMonitor {
             limitBytes: subject.ownMemoryBytes, content: FileDescriptor.text(at:))
         cpuWait = CPUWaitMonitor(subject.cgroup, isUnified: Cgroup.isUnified, content: FileDescriptor.text(at:))
         cpuReadAt = start
+        cpuDue = start + Self.cpuIntervalMin
         memoryDue = start + Self.memoryInterval
         diskDue = start + subject.diskInterval
     }
@@ -79,17 +88,24 @@ final class ResourceMonitor {
 
     /// The longest time that the caller may wait before it calls `check`.
     var waitMilliseconds: Int32 {
-        Int32(max(0, SuspendingClock.now.duration(to: min(memoryDue, diskDue)) / .milliseconds(1))) + 1
+        Int32(max(0, SuspendingClock.now.duration(to: min(cpuDue, memoryDue, diskDue)) / .milliseconds(1))) + 1
     }
 
     /// Makes the measurements that are due; returns whether the container must be killed.
     func check() -> Bool {
         guard violation == nil else { return true }
         let now = SuspendingClock.now
+        if now >= cpuDue {
+            cpuDue = now + min(Self.memoryInterval, max(Self.cpuIntervalMin, start.duration(to: now) / 4))
+            // More than one CPU lends no slot either.
+            if let cpus = measureCPU().map({ min(1, $0) }), abs(cpus - (reportedCPUs ?? -1)) >= Self.cpusChangeMin {
+                reportedCPUs = cpus
+                subject.reportCPUs?(cpus)
+            }
+        }
         if now >= memoryDue {
             memoryDue = now + Self.memoryInterval
-            let before = cpuTime
-            measureCPU()
+            let before: Duration = exchange(&cpuTimeAtMemoryCheck, with: cpuTime)
             // The memory of a container that has not run is unchanged, and frontends are idle most of the time.
             if cpuTime > before || before == .zero { checkMemory(code: 0) }
             subject.limiter.update(
@@ -134,17 +150,23 @@ final class ResourceMonitor {
     }
 
     /// Reports while the container runs, so that a step that is cancelled or killed counts too.
-    private func measureCPU() {
+    ///
+    /// - Returns: the CPUs that it has used or waited for since the last call; nil if that is unknown.
+    @discardableResult
+    private func measureCPU() -> Double? {
         let elapsed = exchange(&cpuReadAt, with: .now).duration(to: cpuReadAt)
         var measured = subject.cgroup.cpuTime
         if measured == nil, let processes = runtime.map(ProcessTreeUsage.init) {
             measured = .seconds(processes.cpuSeconds)
             processBytesMax = max(processBytesMax, processes.bytes)
         }
-        guard let used = measured, used > cpuTime else { return }
-        cpuWait.sample(elapsed: elapsed.inSeconds, cpuSeconds: (used - cpuTime).inSeconds)
+        guard let used = measured, used > .zero, elapsed > .zero else { return nil }
+        guard used > cpuTime else { return 0 }
+        let (seconds, waited): (Double, Double) = ((used - cpuTime).inSeconds, cpuWait.seconds)
+        cpuWait.sample(elapsed: elapsed.inSeconds, cpuSeconds: seconds)
         subject.reportCPUTime?(used - cpuTime)
         cpuTime = used
+        return (seconds + cpuWait.seconds - waited) / elapsed.inSeconds
     }
 
     private func checkMemory(code: Int32) {

@@ -182,7 +182,8 @@ final class StepContainer {
             ownMemoryBytes: ownMemoryBytes,
             endsAtOOMKill: !isInsecure, timeout: timeout,
             freeSpace: FreeSpaceMonitor(root: executor.configuration.root), disk: disk, writes: mounts.writes,
-            scopeTimeout: request.context.build?.stepTimeout, reportCPUTime: request.context.reportCPUTime)
+            scopeTimeout: request.context.build?.stepTimeout, reportCPUTime: request.context.reportCPUTime,
+            reportCPUs: request.share.reportCPUs)
     }
 
     /// Stops the recording proxy or the egress filter after the container has exited, and returns the proxy's capture.

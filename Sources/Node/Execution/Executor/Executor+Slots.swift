@@ -56,13 +56,15 @@ extension Executor {
         _ body: @Sendable (StepResourceOptions) async throws -> T
     ) async throws -> T? {
         let (requestedAt, wait) = (clock.elapsed, Span.begin("wait for a slot"))
-        return try await slots.withSlot(request, notice: notice("\(slots.count) slots", observer)) { isSpare in
+        return try await slots.withSlot(request, notice: notice("\(slots.count) slots", observer)) { slot in
             wait?.end()
             counters.meters.update { $0.queueWaits.add(clock.elapsed - requestedAt) }
             let report = Mutex<(usage: StepUsage, kill: MemoryUsage.OOMKill?)?>(nil)
             // A step in a spare slot gets more CPU weight than all regular slots together.
             let share = StepResourceOptions(
-                cpuWeight: isSpare ? slots.count + 1 : 1, expectedBytes: request.isExclusive ? nil : request.memoryBytes
+                cpuWeight: slot.isSpare ? slots.count + 1 : 1,
+                expectedBytes: request.isExclusive ? nil : request.memoryBytes,
+                reportCPUs: slot.reportCPUs
             ) { measured, kill in
                 var usage = measured
                 usage.build = execution.build.id.rawValue

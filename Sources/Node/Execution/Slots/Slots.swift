@@ -16,6 +16,13 @@ package actor Slots {
     /// Shows or ends a progress line; `holders` are the builds in the slots, longest-running first.
     package typealias Notice = @Sendable (_ wait: SlotWait, _ holders: [BuildID], _ isOver: Bool) -> Void
 
+    /// What a step knows of its slot.
+    package struct Slot: Sendable {
+        let isSpare: Bool
+        /// Takes the CPUs that the step uses now.
+        let reportCPUs: @Sendable (Double) -> Void
+    }
+
     /// The minimum time between memory readings.
     private static let memoryPollInterval = Duration.seconds(1)
 
@@ -69,12 +76,14 @@ package actor Slots {
     /// - Throws: `CancellationError` if the task is cancelled while it waits, and `Full`.
     package nonisolated func withSlot<T: Sendable>(
         _ request: SlotRequest, notice: @escaping Notice = { _, _, _ in },
-        _ body: @Sendable (_ isSpare: Bool) async throws -> T
+        _ body: @Sendable (Slot) async throws -> T
     ) async throws -> T {
         try Task.checkCancellation()
         let (ticket, grant) = await enter(request)
         do {
-            let value = try await body(try await wait(for: grant, ticket, request.scope, notice))
+            let isSpare: Bool = try await wait(for: grant, ticket, request.scope, notice)
+            let value = try await body(
+                Slot(isSpare: isSpare) { cpus in Task { await self.record(cpus: cpus, of: ticket) } })
             await leave(ticket)
             return value
         } catch {
@@ -154,6 +163,11 @@ package actor Slots {
             if queue.waitingCount > 0 { readMemory() }
         }
         handle(.left(ticket))
+    }
+
+    private func record(cpus: Double, of ticket: SlotQueue.Ticket) {
+        if queue.waitingCount > 0 { readMemory() }
+        handle(.measured(ticket, cpus: cpus))
     }
 
     private func readMemory() {

@@ -9,13 +9,17 @@ package struct StepResourceOptions: Sendable {
     /// Called once after the step's container has exited, unless it was cancelled.
     package let reportUsage: @Sendable (StepUsage, MemoryUsage.OOMKill?) -> Void
 
+    /// Called while the container runs, when the CPUs that it uses or waits for have changed.
+    let reportCPUs: (@Sendable (Double) -> Void)?
+
     package init(
-        cpuWeight: Int = 1, expectedBytes: Int64? = 0,
+        cpuWeight: Int = 1, expectedBytes: Int64? = 0, reportCPUs: (@Sendable (Double) -> Void)? = nil,
         reportUsage: @escaping @Sendable (StepUsage, MemoryUsage.OOMKill?) -> Void = { _, _ in }
     ) {
         self.cpuWeight = cpuWeight
         self.expectedBytes = expectedBytes
         self.reportUsage = reportUsage
+        self.reportCPUs = reportCPUs
     }
 }
 
