@@ -21,5 +21,9 @@ struct CheckpointPolicyTests {
         results.refused(batch)
         let beside = results.ended(making: (keys[2], 2))
         #expect(beside?.keys == Array(keys[...2]) && beside?.seconds == 3)
+        // A node without peers would offer them before every step.
+        results.refused(try #require(beside))
+        let again = [results.placed(), results.ended(making: (keys[3], 0.5)), results.placed()]
+        #expect(again.allSatisfy { $0 == nil })
     }
 }

@@ -108,10 +108,11 @@ extension Vertex {
     /// Its name and, after a zero byte, the name without the values of the variables that a frontend has expanded in it.
     package var profileName: String {
         guard case .exec(let exec) = operation.op else { return name }
-        let values = exec.meta.env.map { $0.utf8.drop { $0 != UInt8(ascii: "=") }.dropFirst() }
+        let values: [[UInt8]] = exec.meta.env.map { Array($0.utf8.drop { $0 != UInt8(ascii: "=") }.dropFirst()) }
         var masked = Array(name.utf8.prefix(1_024))
-        for value in values.filter({ $0.count >= Self.valueBytesMin }).sorted(by: { $0.count > $1.count }) {
-            masked.replace(Array(value), with: [UInt8(ascii: "#")])
+        for value in values.filter({ $0.count >= Self.valueBytesMin }).sorted(by: { $0.count > $1.count })
+        where masked.indices.contains(where: { masked[$0] == value.first && masked[$0...].starts(with: value) }) {
+            masked.replace(value, with: [UInt8(ascii: "#")])
         }
         return name + "\0" + String(decoding: masked, as: UTF8.self)
     }

@@ -142,7 +142,7 @@ package final class ClusterMounts: Sendable {
 
     /// The store removes a damaged layer although it is pinned.
     func forgetLostLayers(of keys: [Digest]) {
-        for branch in table.branches where keys.contains(branch.id.key) {
+        for branch in table.branches(of: keys) {
             if let layer = branch.record.layer, !storage.layers.contains(layer) { handle(.layerLost(layer)) }
         }
     }

@@ -25,6 +25,8 @@ package struct CheckpointPolicy: Sendable {
 
     private var pending = Batch()
     private var steps = 0
+    /// The part of the pending run time that has been offered in vain.
+    private var refusedSeconds: Double = 0
 
     package init() {}
 
@@ -47,10 +49,12 @@ package struct CheckpointPolicy: Sendable {
     package mutating func refused(_ batch: Batch) {
         pending.keys = (batch.keys + pending.keys).suffix(Self.keysMax)
         pending.seconds += batch.seconds
+        refusedSeconds += batch.seconds
     }
 
     private mutating func take() -> Batch? {
-        guard pending.seconds >= Self.secondsMin else { return nil }
+        guard pending.seconds - refusedSeconds >= Self.secondsMin else { return nil }
+        refusedSeconds = 0
         return exchange(&pending, with: Batch())
     }
 }

@@ -82,11 +82,19 @@ struct BranchTable: Sendable {
         }
     }
 
-    subscript(id: BranchID) -> Branch? { branches.first { $0.id == id } }
+    subscript(id: BranchID) -> Branch? { index(of: id).map { branches[$0] } }
+
+    /// Searches by index, because a closure over the elements would copy each of them.
+    private func index(of id: BranchID) -> Int? { branches.indices.first { branches[$0].id == id } }
+
+    /// Returns the branches of some mounts.
+    func branches(of keys: [Digest]) -> [Branch] {
+        branches.indices.filter { keys.contains(branches[$0].id.key) }.map { branches[$0] }
+    }
 
     /// Returns what other nodes and scopes can get of these mounts.
     func offers(of keys: [Digest], at now: Duration) -> [BranchOffer] {
-        branches.filter { keys.contains($0.id.key) }.flatMap { branch -> [BranchOffer] in
+        branches(of: keys).flatMap { branch -> [BranchOffer] in
             var offers = branch.record.snapshot.map { [offer($0.history, .snapshot($0.layer), of: branch)] } ?? []
             guard branch.hasUnsavedWrites, !branch.isDiscarded else { return offers }
             let state: BranchOffer.State =
@@ -111,9 +119,10 @@ struct BranchTable: Sendable {
     mutating func handle(_ event: Event, at now: Duration) {
         switch event {
         case .released(let step):
-            for branch in branches where branch.holders.contains(where: { $0.step == step }) {
-                release(branch.id, by: step, at: now)
+            let held: [BranchID] = branches.indices.filter { branches[$0].holders.contains { $0.step == step } }.map {
+                branches[$0].id
             }
+            for id in held { release(id, by: step, at: now) }
         case .declined(let id, let step):
             // With snapshots, the next such step can start from the state before the other build.
             update(id) { $0.isContended = true }
@@ -286,14 +295,14 @@ struct BranchTable: Sendable {
 
     /// Whether a snapshot here is that one, or continues it and has the same readers.
     func hasSnapshot(containing history: MountHistory, of key: Digest) -> Bool {
-        branches.contains { $0.id.key == key && $0.record.snapshot?.history.replaces(history) == true }
+        branches(of: [key]).contains { $0.record.snapshot?.history.replaces(history) == true }
     }
 
     /// Removes the branches without a directory whose snapshots that of `id` replaces.
     mutating func removeSuperseded(by id: BranchID) {
         guard let newer = self[id]?.record.snapshot?.history else { return }
-        for old in branches
-        where old.id.key == id.key && old.id != id && !old.record.hasDirectory && old.isUnused
+        for old in branches(of: [id.key])
+        where old.id != id && !old.record.hasDirectory && old.isUnused
             && newer.replaces(old.history)
         {
             if !old.isOffered { update(id) { $0.isOffered = false } }
@@ -304,7 +313,7 @@ struct BranchTable: Sendable {
     // MARK: Branches
 
     mutating func add(_ record: BranchRecord, phase: Branch.Phase = .ready, at now: Duration) -> BranchID {
-        let others = branches.filter { $0.id.key == record.mount.key }
+        let others = branches(of: [record.mount.key])
         if others.count >= Self.branchesMax,
             let oldest = others.filter(\.isUnused).min(by: { $0.lastUsed < $1.lastUsed })
         {
@@ -323,7 +332,7 @@ struct BranchTable: Sendable {
 
     /// Changes a branch and persists its record; one with neither a directory nor a snapshot is removed.
     mutating func update(_ id: BranchID, _ change: (inout Branch) -> Void) {
-        guard let index = branches.firstIndex(where: { $0.id == id }) else { return }
+        guard let index = index(of: id) else { return }
         let old = branches[index]
         change(&branches[index])
         if branches[index].isDiscarded, branches[index].isUnused {

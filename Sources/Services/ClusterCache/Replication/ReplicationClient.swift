@@ -35,6 +35,10 @@ package struct ReplicationClient: Sendable {
     package static func checkpoint(
         _ keys: [CacheKey], of build: Digest, bytesMax: Int64, from store: RecordStore, dialer: any PeerDialer
     ) async -> Bool {
+        // The order is fixed per build, so that each batch can build on the layers of the previous one.
+        let targets: [PeerID] = dialer.replicaPlacement.targets(
+            for: build, apartFrom: [dialer.selfID], limit: checkpointTargetsMax)
+        guard !targets.isEmpty else { return false }
         let offers = keys.compactMap { key -> Peerbuild_Peer_V1_ReplicaOffer? in
             guard let record = try? store.record(for: key), let aliases = try? store.aliasesWithReads(of: key) else {
                 return nil
@@ -43,9 +47,7 @@ package struct ReplicationClient: Sendable {
             offer.bytesMax = bytesMax
             return offer
         }
-        // The order is fixed per build, so that each batch can build on the layers of the previous one.
-        let placement = dialer.replicaPlacement
-        for target in placement.targets(for: build, apartFrom: [dialer.selfID], limit: checkpointTargetsMax) {
+        for target in targets {
             let kept = try? await dialer.whileResponsive(target) {
                 let kept = Mutex(0)
                 try? await ReplicationClient(dialer: dialer, target: target).replicate(offers) { _, response in
