@@ -89,15 +89,11 @@ internal import Transfer
         #expect(store.storedFiles == 1_101)
     }
 
-    @Test func `files that the store has moved itself do not count as changed`() throws {
+    @Test func `a loose file with a newer ctime counts as changed, as the move may hide a write`() throws {
         let store = try TestStore()
         let layer = try store.deduplicated("echo 1 > a")
         let verifier = LayerVerifier(of: store.snapshots)
-        #expect(try !verifier.hasChangedFiles(layer, since: 1))
-        let (file, end) = (
-            try store.stored("a", in: layer), store.snapshots.files.looseningPeriods.withLock { $0[0].upperBound }
-        )
-        shell("until [ $(stat -c %.9Z \(file) | tr -d .) -gt \(end) ]; do echo 2 > \(file); done")
+        #expect(try !verifier.hasChangedFiles(layer, since: .max))
         #expect(try verifier.hasChangedFiles(layer, since: 1))
     }
 

@@ -13,13 +13,12 @@ struct ContentSampler {
         let modified: Int64
     }
 
-    /// Limits a sample's file count, file size and total size to what a new connection carries in one round trip.
+    /// Limits a sample's file count, file size and total size to a few milliseconds of work.
     static let filesMax = 64
     private static let fileBytesMax: Int64 = 16 << 10
-    private static let bytesMax: Int64 = 48 << 10
-    /// The byte limits for a client that sent no key.
-    private static let keylessFileBytesMax: Int64 = 256 << 10
-    private static let keylessBytesMax: Int64 = 4 << 20
+    private static let bytesMax: Int64 = 256 << 10
+    /// The factor by which the byte limits grow when the client sent no key.
+    private static let keylessFactor: Int64 = 16
 
     /// Whether metadata is the only evidence that the last sync is the client's.
     let isKeyless: Bool
@@ -38,11 +37,11 @@ struct ContentSampler {
     /// of their versions. Without a key, if most files differ, the rest are assumed to match by chance.
     var chosen: [Candidate] {
         if isKeyless, changed >= candidates.count { return candidates }
-        let fileBytesMax: Int64 = isKeyless ? Self.keylessFileBytesMax : Self.fileBytesMax
+        let factor = isKeyless ? Self.keylessFactor : 1
         let isUnproven = { (file: Candidate) in file.modified % 1_000_000_000 == 0 }
-        var remainingBytes = isKeyless ? Self.keylessBytesMax : Self.bytesMax
+        var remainingBytes = Self.bytesMax * factor
         var sample: [Candidate] = []
-        let small = candidates.filter { $0.size <= fileBytesMax && !isUnproven($0) }
+        let small = candidates.filter { $0.size <= Self.fileBytesMax * factor && !isUnproven($0) }
         for file in small.sorted(by: { $0.modified > $1.modified }) where file.size <= remainingBytes {
             guard sample.count < Self.filesMax else { break }
             remainingBytes -= file.size

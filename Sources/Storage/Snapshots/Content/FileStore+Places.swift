@@ -3,7 +3,6 @@ internal import Files
 internal import Glibc
 internal import OCI
 internal import Synchronization
-internal import Tasks
 internal import Transfer
 
 /// Finding and moving files.
@@ -230,12 +229,6 @@ extension FileStore {
         guard !files.isEmpty, access(root, F_OK) == 0 else { return }
         let source = try FileDescriptor.directory(root)
         if !isSynced { try durability.syncFileSystem() }
-        let began: Int64 = Self.fileClock
-        defer {
-            looseningPeriods.withLock {
-                $0 = $0.suffix(Self.looseningPeriodsMax - 1) + [began...max(began, UnixTime.now())]
-            }
-        }
         for (key, name, bytes) in files {
             if let status = source.status(of: name.cString), Self.hasUncountedBlocks(status, beyond: bytes) {
                 try replaceWithSparseCopy(name, size: Int64(status.st_size), in: source)
@@ -246,15 +239,6 @@ extension FileStore {
             guard [0, ENOENT, ENOTDIR].contains(code) else { throw .failed("rename", root + display(name), code: code) }
         }
         try syncNames(files.map(\.key))
-    }
-
-    private static let looseningPeriodsMax: Int = 256
-
-    /// The earliest time that a change of a file can get from now on, in Unix nanoseconds.
-    private static var fileClock: Int64 {
-        var time: timespec = timespec()
-        clock_gettime(CLOCK_REALTIME_COARSE, &time)
-        return FileTime(time).nanosecondsSince1970
     }
 
     /// Whether a file has written zeros or preallocated blocks, which count only in the directory of its own step.

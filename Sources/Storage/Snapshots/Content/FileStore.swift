@@ -67,8 +67,6 @@ final class FileStore: Sendable {
     let locks: FileLocks = FileLocks()
     /// The disk usage of the files: exact after a scan, and estimated from then on; nil before the first.
     let bytes = Mutex<Int64?>(nil)
-    /// The latest periods in which files have become loose ones, which changes their ctimes; in Unix nanoseconds.
-    let looseningPeriods: Mutex<[ClosedRange<Int64>]> = Mutex([])
     private let freed = Atomic<Int64>(0)
     private let salt: [UInt8]
     private let state = Mutex(State())

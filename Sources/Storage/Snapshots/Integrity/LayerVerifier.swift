@@ -68,16 +68,13 @@ package struct LayerVerifier: Sendable {
     package func hasChangedFiles(_ layer: Digest, since time: Int64) throws -> Bool {
         let keys: [FileKey] = store.files.keys(of: try store.manifest(of: layer))
         let isChanged: Atomic<Bool> = Atomic(false)
-        let periods: [ClosedRange<Int64>] = store.files.looseningPeriods.withLock { $0.filter { $0.upperBound > time } }
         try ParallelWork.forEach(keys.count, inBatchesOf: 1_024) { batch throws(SnapshotError) in
             let open: FileStore.Descriptors = FileStore.Descriptors()
             for key in keys[batch] {
                 let isIntact: Bool? = try store.files.firstCopy(of: key, using: open) { copy in
                     let changed = FileTime(copy.status.st_ctim)
                     guard changed.nanosecondsSince1970 > time else { return true }
-                    guard copy.place != nil else {
-                        return periods.contains { $0.contains(changed.nanosecondsSince1970) }
-                    }
+                    guard copy.place != nil else { return false }
                     // The files of an unpacked layer were moved there before its root got its metadata.
                     return changed <= copy.entry.directory.status.map { FileTime($0.st_ctim) } ?? FileTime()
                 }
