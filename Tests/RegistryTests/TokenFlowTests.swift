@@ -80,6 +80,20 @@ import Testing
         try await server.stop()
     }
 
+    @Test func `a remembered challenge costs a wrong password no further attempt`() async throws {
+        let server = try await LoopbackHTTPServer.start { request in
+            request.target.hasPrefix("/token") ? Response(401) : Self.challenge(request)
+        }
+        var attempts: [Int] = []
+        for _ in 0..<2 {
+            let repository = try Self.repository(server, client, ClosureCredentials { _ in Self.credentials })
+            await #expect(throws: RegistryError.self) { try await repository.readBlob(blob) }
+            attempts.append(server.requests.count { $0.target.hasPrefix("/token") })
+        }
+        #expect(attempts[0] > 0 && attempts[1] == 2 * attempts[0])
+        try await server.stop()
+    }
+
     @Test func `a revoked token is replaced, and retries end if the registry rejects all tokens`() async throws {
         let issued = Mutex(0)
         let valid = Mutex(1)

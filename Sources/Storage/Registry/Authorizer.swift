@@ -44,6 +44,8 @@ actor Authorizer {
     let credentials: any CredentialSource
     private let transport: HTTPTransport
     private let challenges: KnownChallenges
+    /// The answers to a remembered challenge that were refused, until the registry has sent its current one.
+    private var refusals: [[String]: (methods: [Method], error: RegistryError)] = [:]
     /// By host: the method that last produced a header, which saves a 401 for other scopes.
     private var methods: [String: Method] = [:]
     /// By host and scopes of the target.
@@ -74,6 +76,9 @@ actor Authorizer {
                 try Task.checkCancellation()
                 // The registry may have another token server by now.
                 challenges[challengeKey(target)] = nil
+                if let refusal = error as? RegistryError, refusal.kind == .unauthorized {
+                    refusals[Self.key(target)] = (expected, refusal)
+                }
                 return nil
             }
         }
@@ -105,6 +110,10 @@ actor Authorizer {
             candidates = [.basic]
         }
         if rejected == nil, !candidates.isEmpty { self.challenges[challengeKey(target)] = candidates }
+        // Providers lock an account after a few wrong passwords.
+        if let refused = refusals.removeValue(forKey: Self.key(target)), refused.methods == candidates {
+            throw refused.error
+        }
         candidates.removeAll(where: tried.contains)
         guard let grant = try await obtain(candidates, for: target) else { return nil }
         tried.formUnion(candidates.prefix { $0 != grant.method } + [grant.method])
