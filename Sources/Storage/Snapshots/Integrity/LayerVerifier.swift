@@ -74,7 +74,8 @@ package struct LayerVerifier: Sendable {
                 let isIntact: Bool? = try store.files.firstCopy(of: key, using: open) { copy in
                     let changed = FileTime(copy.status.st_ctim)
                     guard changed.nanosecondsSince1970 > time else { return true }
-                    guard copy.place != nil else { return false }
+                    // Each file that leaves a retired directory gives its root a new ctime, which could hide a write.
+                    guard let place = copy.place, !place.unpacked.state.withLock(\.isRetired) else { return false }
                     // The files of an unpacked layer were moved there before its root got its metadata.
                     return changed <= copy.entry.directory.status.map { FileTime($0.st_ctim) } ?? FileTime()
                 }
