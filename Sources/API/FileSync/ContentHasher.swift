@@ -69,7 +69,8 @@ final class ContentHasher: Sendable {
         guard var status = root.directory.status(of: entry.path) else { return nil }
         var version: [UInt8] = Self.version(of: status)
         var digest: Digest? = stored[version]
-        if digest == nil {
+        // A file that this user cannot read must fail the build, whatever was stored for it.
+        if digest == nil || faccessat(root.directory.number, entry.path, R_OK, 0) != 0 {
             let file: OpenFile = try root.openFile(entry.path)
             guard let opened = file.descriptor.status, opened.isRegularFile else { return nil }
             status = opened
