@@ -43,7 +43,7 @@ final class HTTP2Connection: @unchecked Sendable {
 
     var window: ReceiveWindow
     /// The growth of `window`, in `HTTP2Limits.windowGrowth`.
-    let windowGrowth: Charge = HTTP2Limits.windowGrowth.share(of: .root).charge()
+    let windowGrowth: Charge
     /// The reason why the connection no longer accepts calls.
     var closing: RPCError?
     var phase = Phase.open
@@ -62,6 +62,7 @@ final class HTTP2Connection: @unchecked Sendable {
     init(_ role: HTTP2Role, limits: HTTP2Limits) {
         self.role = role
         self.limits = limits
+        windowGrowth = HTTP2Limits.windowGrowth.share(of: limits.account).charge()
         window = ReceiveWindow(bytes: limits.windowBytes)
         // Bounded by `callsMax` and by `FloodGuard`.
         (calls, arriving) = AsyncStream.makeStream()

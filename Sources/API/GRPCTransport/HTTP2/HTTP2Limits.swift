@@ -35,6 +35,9 @@ package struct HTTP2Limits: Sendable {
     /// A server closes a connection that has had no call for this long; nil for never.
     package var idleTimeout: Duration?
 
+    /// Whose share of `windowGrowth` the connection uses.
+    var account: Account = .root
+
     /// The bytes by which the windows of all connections may grow.
     static let windowGrowth: ResourcePool = ResourcePool(of: "bytes of flow-control windows", capacity: 256 << 20)
     /// A window grows to no more than this fraction of `memory`.

@@ -158,6 +158,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         guard channel == nil || table.establish(entry, for: account) else { return }
         var limits = limits
         limits.memory = memory
+        limits.account = account
         if account.isUntrusted { limits.headerBytesMax = HTTP2Limits.untrustedHeaderBytesMax }
         let connection = HTTP2Connection(.server, limits: limits)
         let caller = channel?.peerCommonName.map { "CN=\(ClientIdentity.escaped($0)),\(peer)" } ?? socket.peerProcess

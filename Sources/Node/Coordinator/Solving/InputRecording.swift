@@ -56,7 +56,9 @@ struct InputRecording: Sendable {
             vertices.append(vertex)
         }
         let secrets = secrets(in: vertices)
-        var (inputs, lister) = (BuildInputs(), Lister(snapshots: snapshots, recent: recentListings))
+        var (inputs, lister) = (
+            BuildInputs(), Lister(snapshots: snapshots, recent: recentListings, scope: request.identity.scope)
+        )
         for vertex in vertices {
             var taken: [StepRecord.Input] = []
             for (index, dependency) in InputDependency.all(of: vertex).enumerated() {
@@ -143,7 +145,10 @@ struct InputRecording: Sendable {
 
         private let recent: RecentListings
 
-        init(snapshots: SnapshotStore, recent: RecentListings) {
+        private let scope: CacheScope
+
+        init(snapshots: SnapshotStore, recent: RecentListings, scope: CacheScope) {
+            self.scope = scope
             self.snapshots = snapshots
             self.recent = recent
         }
@@ -152,7 +157,9 @@ struct InputRecording: Sendable {
             let part = Part(tree: chain.id, selections: selections)
             if let position = indexes[part] { return position }
             // Leaves a quarter of the budget for later steps.
-            guard let listing = recent.listing(of: selections, in: chain, bytesMax: remainingBytes / 4 * 3, snapshots)
+            guard
+                let listing = recent.listing(
+                    of: selections, in: chain, for: scope, bytesMax: remainingBytes / 4 * 3, snapshots)
             else { return nil }
             remainingBytes -= listing.bytes.count
             indexes[part] = listings.count

@@ -7,6 +7,8 @@ internal import Transfer
 /// Keeps the listings of sources for the next builds, which mostly read the same ones.
 final class RecentListings: Sendable {
     private struct Key: Hashable {
+        /// A build's duration must not show what another scope has read.
+        let scope: CacheScope
         let chain: Digest
         let selections: [ContentSelection]
         let bytesMax: Int
@@ -20,9 +22,10 @@ final class RecentListings: Sendable {
 
     /// Returns the `ContentListing` of a chain of local layers.
     func listing(
-        of selections: [ContentSelection], in chain: LayerChain, bytesMax: Int, _ snapshots: SnapshotStore
+        of selections: [ContentSelection], in chain: LayerChain, for scope: CacheScope, bytesMax: Int,
+        _ snapshots: SnapshotStore
     ) -> ContentListing? {
-        let key: Key = Key(chain: chain.id, selections: selections, bytesMax: bytesMax)
+        let key: Key = Key(scope: scope, chain: chain.id, selections: selections, bytesMax: bytesMax)
         if let known = listings.withLock({ $0[key] }) { return known }
         guard let tree = try? snapshots.tree(of: chain),
             let listing = ContentListing(of: tree, selections, bytesMax: bytesMax)

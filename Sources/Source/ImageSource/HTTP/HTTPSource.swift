@@ -27,7 +27,13 @@ package final class HTTPSource: Sendable {
     private let sessionCache = Mutex(SessionCache<Digest, HTTPSourceCache.Entry>())
 
     /// The layers that `tree` has made.
-    private let layers: Mutex<BoundedCache<HTTPFile, LayerDescriptor>> = Mutex(BoundedCache(capacity: layersMax))
+    private let layers: Mutex<BoundedCache<ScopedFile, LayerDescriptor>> = Mutex(BoundedCache(capacity: layersMax))
+
+    /// Each scope makes its layer once, so that it is charged for it and learns nothing of another's downloads.
+    private struct ScopedFile: Hashable {
+        let file: HTTPFile
+        let scope: String = DiskWrite.account?.scopePath ?? ""
+    }
 
     /// Creates a source that stores the validators of past downloads in `cacheDirectory`, which is created if
     /// necessary.
@@ -171,12 +177,12 @@ package final class HTTPSource: Sendable {
                     modified: FileTime(seconds: file.modified ?? 0, nanoseconds: 0), kind: kind)
             }
         }
-        layers.withLock { $0[file] = layer }
+        layers.withLock { $0[ScopedFile(file: file)] = layer }
         return LayerChain([layer])
     }
 
     private func storedLayer(of file: HTTPFile) -> LayerDescriptor? {
-        layers.withLock { $0[file] }.flatMap { snapshots.contains($0.id) ? $0 : nil }
+        layers.withLock { $0[ScopedFile(file: file)] }.flatMap { snapshots.contains($0.id) ? $0 : nil }
     }
 
     /// Whether an earlier download can be used; its blob is verified only if it is going to be read.
