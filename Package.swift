@@ -119,8 +119,9 @@ let package = Package(
         target("Varints", in: "Sources/System", [], settings: core),
 
         // Values and formats.
-        target("Authorization", in: "Sources/Model", ["Admission", "ClusterModel", "GoFormats"]),
+        target("Authorization", in: "Sources/Model", ["Admission", "ClusterModel", "GoFormats", "IPAddresses"]),
         target("ClusterModel", in: "Sources/Model", ["GoFormats", "IPAddresses", "OCI", "Varints"], settings: core),
+        target("ClusterSettings", in: "Sources/Model", ["ClusterModel", "OCI"]),
         target("DNS", in: "Sources/Model", ["ClusterModel"]),
         target("GoFormats", in: "Sources/Model", ["CRE2"], settings: core),
         target(
@@ -294,11 +295,11 @@ let package = Package(
             "Daemon", in: "Sources/Node",
             [
                 "Admission", "Authorization", "Bucket", "CacheMap", "CacheMounts", "CacheRecords", "Cluster",
-                "ClusterCache",
-                "ClusterKeys", "ClusterModel", "ContentStore", "Contexts", "Coordinator", "Dashboard", "DashboardModel",
-                "Execution", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP",
-                "HTTPServing", "ImageSource", "Interfaces", "Login", "OCI", "Processes", "Registry", "SavedImages",
-                "Scheduler", "Snapshots", "Sodium", "Tasks", "Telemetry", "Wire", "Worker", logging, protobuf,
+                "ClusterCache", "ClusterKeys", "ClusterModel", "ClusterSettings", "ContentStore", "Contexts",
+                "Coordinator", "Dashboard", "DashboardModel", "Execution", "Files", "GarbageCollection", "GitSource",
+                "GoFormats", "Gossip", "History", "HTTP", "HTTPServing", "ImageSource", "Interfaces", "Login", "OCI",
+                "Processes", "Provenance", "Registry", "SavedImages", "Scheduler", "Snapshots", "Sodium", "Tasks",
+                "Telemetry", "TextFiles", "Wire", "Worker", logging, protobuf,
             ]),
         target(
             "Execution", in: "Sources/Node",
@@ -340,12 +341,12 @@ let package = Package(
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
-                "Admission", "Authorization", "Bucket", "CCommit", "CCompatibility", "Client", "ClusterModel",
-                "ControlAPI", "COpenSSL", "Daemon", "Dashboard", "DockerfileFrontend", "Execution", "Exporters",
-                "Files", "GarbageCollection", "GoFormats", "GRPCTransport", "History", "HTTP", "HTTPServing",
-                "ImageDiff", "Interfaces", "LLB", "OCI", "Processes", "Protos", "Provenance", "Registry", "Rootless",
-                "Sockets", "Sodium", "Tasks", "Telemetry", "TextFiles", "TOMLKit", "TraceExport", "Worker",
-                argumentParser, grpcCore, logging, protobuf,
+                "Admission", "Authorization", "Bucket", "CCommit", "CCompatibility", "Client", "ClusterKeys",
+                "ClusterModel", "ClusterSettings", "ControlAPI", "COpenSSL", "Daemon", "Dashboard",
+                "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection", "GoFormats",
+                "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "Login", "OCI",
+                "Processes", "Protos", "Provenance", "Registry", "Rootless", "Sockets", "Sodium", "Tasks", "Telemetry",
+                "TextFiles", "TOMLKit", "TraceExport", "Worker", argumentParser, grpcCore, logging, protobuf,
             ],
             swiftSettings: own, linkerSettings: [staticRuntime]),
 
@@ -415,6 +416,7 @@ let package = Package(
             ]),
         tests("ClusterKeysTests", ["ClusterKeys", "ClusterModel", "SeedFixtures"]),
         tests("ClusterModelTests", ["ClusterModel", "OCI"]),
+        tests("ClusterSettingsTests", ["ClusterModel", "ClusterSettings", "OCI", "SeedFixtures"]),
         tests(
             "ClusterTests",
             [

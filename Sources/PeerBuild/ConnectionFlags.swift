@@ -29,7 +29,9 @@ struct ConnectionFlags: ParsableArguments {
 
     /// The addresses to try, and how to connect.
     struct Choice {
-        let addresses: [APIAddress]
+        var addresses: [APIAddress]
+        /// Whether they are those of the context, with the ones that it has learned.
+        var followsContext: Bool = false
         /// Whether the user chose the addresses, so that no embedded node may stand in.
         let isExplicit: Bool
         var tlsFlags: TLSFlags
@@ -49,6 +51,35 @@ struct ConnectionFlags: ParsableArguments {
             }
         }
 
+        /// Runs `body` with a connection to the first node that answers.
+        func withNode<Result: Sendable>(
+            _ body: @Sendable (NodeConnection) async throws -> Result
+        ) async throws -> Result {
+            try await explaining { try await NodeConnection.with(anyOf: addresses, tls: tls, body) }
+        }
+
+        /// Returns the choice with the nodes that the cluster has now, and saves those in the context.
+        ///
+        /// Without `isForced`, the cluster is asked only if that is due.
+        func learning(isForced: Bool, environment: [String: String]) async -> Choice {
+            let store: ContextStore = ContextStore(environment: environment)
+            guard followsContext, var context, context.addresses.contains(where: { $0.hasPrefix("tcp://") }) else {
+                return self
+            }
+            let before: LearnedAddresses = context.learned ?? LearnedAddresses()
+            guard isForced || (before.isDue && store.isWritable(context.name)) else { return self }
+            let learned: LearnedAddresses = await before.refreshed(besides: context.addresses, tls: tls)
+            guard learned != before else { return self }
+            try? await store.update(context.name) { [own = context.addresses] in
+                if $0.addresses == own { $0.learned = learned }
+            }
+            context.learned = learned
+            var result: Choice = self
+            result.context = context
+            result.addresses = context.allAddresses.compactMap { try? APIAddress($0) }
+            return result
+        }
+
         /// Renews the context's certificate if it is in use and that is due.
         func renew(environment: [String: String]) async throws {
             guard let context, context.certificate == tlsFlags.certificate else { return }
@@ -59,6 +90,8 @@ struct ConnectionFlags: ParsableArguments {
 
     /// Whether the address variables apply although `contextName` is set.
     private var keepsVariables = false
+    /// Whether the command is about one node, so that the addresses which a context has learned do not count.
+    private var isAboutOneNode: Bool = false
 
     /// These flags for a command that uses only a context that `--context` names.
     var withoutCurrentContext: ConnectionFlags {
@@ -74,6 +107,7 @@ struct ConnectionFlags: ParsableArguments {
     var local: ConnectionFlags {
         var flags = self
         flags.contextName = contextName ?? ClientContext.defaultName
+        flags.isAboutOneNode = true
         return flags
     }
 
@@ -112,30 +146,36 @@ struct ConnectionFlags: ParsableArguments {
         if named == nil {
             // Another address may be that of another cluster, which has no TLS or must not get this certificate.
             context = addresses == nil ? try store.read(store.current) : try? store.read(store.current)
-            if addresses?.allSatisfy({ context?.addresses.contains($0.description) == true }) == false { context = nil }
+            if addresses?.allSatisfy({ context?.allAddresses.contains($0.description) == true }) == false {
+                context = nil
+            }
         }
-        addresses = try addresses ?? context.map { try APIAddress.list($0.addresses.joined(separator: ",")) }
+        let followsContext: Bool = addresses == nil && context != nil && !isAboutOneNode
+        addresses =
+            try addresses
+            ?? context.map {
+                try APIAddress.list((followsContext ? $0.allAddresses : $0.addresses).joined(separator: ","))
+            }
         let own = UserDirectories.current.map { [APIAddress.unix(path: $0.socket)] } ?? []
         return Choice(
-            addresses: addresses ?? own + [.standard], isExplicit: addresses != nil,
+            addresses: addresses ?? own + [.standard], followsContext: followsContext, isExplicit: addresses != nil,
             tlsFlags: try tlsFlags.completed(by: variables, context), context: context)
     }
 
     /// Like `choice`, for a command that connects now.
-    func resolve(environment: [String: String] = ProcessInfo.processInfo.environment) async throws -> Choice {
+    func resolve(
+        environment: [String: String] = ProcessInfo.processInfo.environment, learnsNow: Bool = false
+    ) async throws -> Choice {
         let choice = try choice(environment: environment)
         try await choice.renew(environment: environment)
-        return choice
+        return await choice.learning(isForced: learnsNow, environment: environment)
     }
 
     /// Runs `body` with a connection to the first node that answers.
     func withNode<Result: Sendable>(
         _ body: @Sendable (NodeConnection) async throws -> Result
     ) async throws -> Result {
-        let choice = try await resolve()
-        return try await choice.explaining {
-            try await NodeConnection.with(anyOf: choice.addresses, tls: choice.tls, body)
-        }
+        try await resolve().withNode(body)
     }
 
     /// Makes one call for the command `name` at the first node that answers.

@@ -35,8 +35,10 @@ struct PeerBuildCommand: AsyncParsableCommand {
             CommandGroup(
                 name: "Cluster",
                 subcommands: [
-                    InitCommand.self, NodeCommand.self, StatusCommand.self, TopCommand.self, DashboardCommand.self,
-                    DrainCommand.self, CordonCommand.self, UncordonCommand.self, LeaveCommand.self, ResumeCommand.self,
+                    InitCommand.self, TokenCommand.self, JoinCommand.self, ConfigCommand.self, NodeCommand.self,
+                    StatusCommand.self, TopCommand.self, DashboardCommand.self,
+                    DrainCommand.self, CordonCommand.self, UncordonCommand.self, LeaveCommand.self, RemoveCommand.self,
+                    ResumeCommand.self,
                     KeygenCommand.self,
                     KeysCommand.self, CertCommand.self, LoginCommand.self, ContextCommand.self, WhoAmICommand.self,
                 ]),

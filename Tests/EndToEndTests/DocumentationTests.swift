@@ -20,7 +20,7 @@ extension EndToEnd {
             printf '#!/bin/sh\n[ "$1" = buildx ] && shift && exec "%s" "$@"\n' "$3" >bin/docker
             chmod +x bin/docker
             printf '[registry."docker.io"]\nmirrors = ["127.0.0.1:5000"]\n' >mirror.toml
-            printf 'version: 0.1\nstorage: {inmemory: {}}\nhttp: {addr: "127.0.0.1:5000"}\n' >registry.yml
+            printf 'version: 0.1\nstorage: {inmemory: {}}\nhttp: {addr: ":5000"}\n' >registry.yml
             docker-registry serve registry.yml >registry.log 2>&1 &
             trap 'kill $(jobs -p); wait' EXIT
             until skopeo copy -q --dest-tls-verify=false oci:base:latest docker://127.0.0.1:5000/library/busybox; do
@@ -63,7 +63,7 @@ extension EndToEnd {
                     $0.text.contains(/apt install|docker buildx/)
                 }
                 let cluster = try MarkdownPage("docs/how-to/deploy/install.md").blocks.filter {
-                    $0.text.contains("peerbuild init")
+                    $0.text.contains("peerbuild init --signer")
                 }
                 let output = try await follow(start + cluster, in: workspace)
                 #expect(output.contains("all checks passed"), "\(output)")

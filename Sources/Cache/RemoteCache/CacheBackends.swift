@@ -14,12 +14,14 @@ package struct CacheBackends: Sendable {
     private let session: (any StepSession)?
     private let scope: CacheScope
     private let egress: [EgressRules]
+    private let settings: SettingsID?
     private let savedImages: SavedImageClient?
 
     package init(
         registry: RegistryClient, session: (any StepSession)?, scope: CacheScope, egress: [EgressRules] = [],
-        savedImages: SavedImageClient? = nil
+        settings: SettingsID? = nil, savedImages: SavedImageClient? = nil
     ) {
+        self.settings = settings
         self.savedImages = savedImages
         self.scope = scope
         self.egress = egress
@@ -83,7 +85,7 @@ package struct CacheBackends: Sendable {
     /// Whether a client without any credentials can read the registry cache at `reference`.
     package func isPublic(_ reference: Reference, isInsecure: Bool) async -> Bool {
         let anonymous = registry.repository(
-            of: reference, credentials: NoCredentials(scope: scope), isInsecure: isInsecure)
+            of: reference, credentials: NoCredentials(scope: scope, settings: settings), isInsecure: isInsecure)
         return (try? await anonymous.resolve()) != nil
     }
 
@@ -101,16 +103,16 @@ package struct CacheBackends: Sendable {
         }
     }
 
-    private var limits: HTTPLimits { registry.limits(in: scope, egress: egress) }
+    private var limits: HTTPLimits { registry.limits(in: scope, egress: egress, settings: settings) }
 
     private func repository(_ reference: Reference, _ isInsecure: Bool) -> Repository {
         registry.repository(
-            of: reference, credentials: SessionCredentials(session, scope: scope, egress: egress),
+            of: reference, credentials: SessionCredentials(session, scope: scope, egress: egress, settings: settings),
             isInsecure: isInsecure)
     }
 
     private func bucket(_ backend: S3Options) throws -> S3Cache {
-        guard backend.keys != nil || registry.allowsNodeCredentials(in: scope) else {
+        guard backend.keys != nil || registry.allowsNodeCredentials(in: scope, settings: settings) else {
             throw CacheOptionError.missing(
                 "the s3 cache has no credentials, and the scope \(scope) may not use the node's",
                 remedy: "add access_key_id and secret_access_key, or set node-credentials = true for the scope")

@@ -29,6 +29,12 @@ package enum AccessRules {
             .read: ["Watch", "Attach", "Why"], .build: ["HandOver", "Cancel"], .admin: ["Revoke"],
         ],
         "peerbuild.v1.Images": [.read: ["List", "Inspect"], .build: ["Remove", "Push"]],
+        "peerbuild.v1.Administration": [
+            .noAccess: ["ClientAddresses"],
+            .admin: [
+                "ListSettings", "ApplySettings", "CreateJoinToken", "ListJoinTokens", "RevokeJoinToken", "RemoveNodes",
+            ],
+        ],
         "peerbuild.v1.Cluster": [
             .noAccess: ["WhoAmI"],
             .read: ["Status", "Explain", "DiskUsage", "IssueToken"],
@@ -55,10 +61,13 @@ package enum AccessRules {
     package static let loginPath = "/api/v1/login"
     /// The path of all steps of a person's sign-in.
     package static let signInPath = "/api/v1/sign-in"
+    /// The path at which a machine redeems a join token.
+    package static let joinPath: String = "/api/v1/join"
+
     /// The paths that need no client certificate, because Kubernetes probes and clients that log in have none.
     ///
     /// Their responses reveal nothing about builds.
-    package static let openPaths: Set<String> = ["/livez", "/readyz", loginPath, signInPath]
+    package static let openPaths: Set<String> = ["/livez", "/readyz", loginPath, signInPath, joinPath]
     /// The paths with totals, which show no build.
     package static let metricsPaths: Set<String> = ["/metrics", "/api/v1/load"]
     /// The paths with the dashboard's data, whose clients may have a dashboard token instead of a certificate.

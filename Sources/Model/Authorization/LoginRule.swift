@@ -29,6 +29,17 @@ package struct LoginSettings: Sendable, Hashable {
 
     private func isForSignIn(_ rule: LoginRule) -> Bool { rule.provider == .oidc && rule.issuer.url == issuer }
 
+    /// Whether a client that has logged in as an administrator under `earlier` rules may be unable to do so again.
+    ///
+    /// Its claims are not known any more, so one of the rules of its provider that gave the role must be left.
+    package func locksOut(_ name: String, after earlier: LoginSettings) -> Bool {
+        let giving: [LoginRule] = earlier.rules.filter { rule in
+            guard let provider = rule.provider else { return false }
+            return rule.role == .admin && name.hasPrefix(provider.rawValue + ":")
+        }
+        return !giving.isEmpty && !giving.contains(where: rules.contains)
+    }
+
     /// The rules that cannot apply, so that their jobs would get what another rule gives.
     package var problems: [String] {
         rules.enumerated().flatMap { index, rule -> [String] in
@@ -61,6 +72,8 @@ package struct LoginRule: Sendable, Hashable {
         package var url = ""
         package var keysURL: String?
         package var authority: String?
+        /// Like `authority`, as the text of the certificates.
+        package var authorityText: String?
         package var tokenFile: String?
     }
 

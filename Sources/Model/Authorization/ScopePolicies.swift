@@ -84,9 +84,35 @@ package struct ScopePolicies: Sendable, Hashable {
 
     package init() {}
 
+    /// Whether garbage collection may remove data that it has kept under the `earlier` tables.
+    package func mayDeleteMore(than earlier: ScopePolicies) -> Bool {
+        // An absent limit has a default that depends on the scope, so only two numbers show that one is higher.
+        func isKept<Limit: Comparable>(_ old: Limit?, _ new: Limit?) -> Bool {
+            guard let old, let new else { return old == new }
+            return new >= old
+        }
+        func expiry(_ policy: ScopePolicy) -> Duration? {
+            policy.expiresAfter.map { $0 == .zero ? .seconds(Int32.max) : $0 }
+        }
+        return Set(tables.keys).union(earlier.tables.keys).contains { pattern in
+            let old: ScopePolicy = earlier.tables[pattern] ?? ScopePolicy()
+            let new: ScopePolicy = tables[pattern] ?? ScopePolicy()
+            let keepsLimits: Bool =
+                isKept(old.bytesMax, new.bytesMax) && isKept(expiry(old), expiry(new))
+                && isKept(old.savedImageQuota, new.savedImageQuota) && isKept(old.savedImageTTL, new.savedImageTTL)
+            return !keepsLimits || old.isUntrusted != new.isUntrusted
+                || (new.evictsSavedImages && !old.evictsSavedImages)
+        }
+    }
+
     /// Returns the tables that match exactly this scope, ordered by their patterns.
     package func matching(_ scope: CacheScope) -> [ScopePolicy] {
         tables.filter { $0.key.matches(scope) }.sorted { $0.key.description < $1.key.description }.map(\.value)
+    }
+
+    /// Whether a node with these labels is one of `untrustedNodes`.
+    package func reserves(nodeWith labels: [String: String]) -> Bool {
+        labels.contains { "\($0)=\($1)" == untrustedNodes?.flag }
     }
 
     /// Whether the builds of a scope get the strict defaults for the code of strangers.

@@ -20,6 +20,8 @@ package struct BuildIdentity: Hashable, Sendable {
     package var stepTimeout: Duration?
     /// A hash of its name and repository, by which its steps find the branches of cache mounts that are warm for them.
     package var project: UInt64 = 0
+    /// The cluster's settings at its start; nil for the current ones.
+    package var settings: SettingsID?
 
     package init(id: BuildID, priority: BuildPriority = .normal, entitlements: Set<Entitlement> = []) {
         self.id = id

@@ -29,6 +29,13 @@ package struct PeerAddress: Hashable, Sendable, Comparable, Codable {
         self.port = port
     }
 
+    /// Parses gRPC's name of a caller, such as `ipv4:127.0.0.1:50000`; nil for `unix`.
+    package init?(peerName: String) {
+        let parts: [Substring] = peerName.split(separator: ":", omittingEmptySubsequences: false)
+        guard parts.count >= 3, let port = UInt16(parts[parts.count - 1]) else { return nil }
+        self.init(host: parts.dropFirst().dropLast().joined(separator: ":").filter { !"[]".contains($0) }, port: port)
+    }
+
     /// Whether only this machine can reach the address.
     package var isLoopback: Bool { host == "localhost" || IPAddress(anySpelling: host)?.isLoopback == true }
 

@@ -11,6 +11,8 @@ package enum StateLimit: String, Sendable, CaseIterable {
     case buildRecords = "build-records"
     case revokedIdentities = "revoked-identities"
     case signIns = "sign-ins"
+    case joinTokens = "join-tokens"
+    case removedNodes = "removed-nodes"
     case members
 
     /// The most entries at one node, or in the bucket.
@@ -25,6 +27,7 @@ package enum StateLimit: String, Sendable, CaseIterable {
         case .buildRecords: 5_000
         case .revokedIdentities: 1_200
         case .signIns: 20_000
+        case .joinTokens, .removedNodes: 2_000
         case .members: 16_384
         }
     }
@@ -41,6 +44,8 @@ package enum StateLimit: String, Sendable, CaseIterable {
         case .buildRecords: "the oldest build records are deleted before their time"
         case .revokedIdentities: "`peerbuild cert revoke` refuses further names; replace the CA"
         case .signIns: "further sign-ins are refused; lower login.session-ttl"
+        case .joinTokens: "`peerbuild token create` refuses further tokens; use a reusable one, or a shorter --ttl"
+        case .removedNodes: "the nodes that were removed first are forgotten, and only the cluster key keeps them out"
         case .members: "the members that left first are forgotten"
         }
     }

@@ -31,12 +31,14 @@ package struct NodeShares: Sendable {
 
     private static let updateInterval = Duration.seconds(1)
 
-    private let policies: ScopePolicies
+    private let policies: LiveSetting<ScopePolicies>
     private let pools: [Resource: ResourcePool]
     private let untrustedPools: [Resource: ResourcePool]
 
     /// `memoryBytes` and `cpus` are the size of the machine.
-    package init(policies: ScopePolicies = ScopePolicies(), memoryBytes: Int = 0, cpus: Int = 1) {
+    package init(
+        policies: LiveSetting<ScopePolicies> = LiveSetting(ScopePolicies()), memoryBytes: Int = 0, cpus: Int = 1
+    ) {
         // Each container has a network namespace, a thread and about 15 descriptors.
         let containers = DescriptorLimit.share(max(256, memoryBytes >> 25), atMostOneIn: 32)
         // Half of the streams of a link.
@@ -62,7 +64,7 @@ package struct NodeShares: Sendable {
 
     /// Returns the account of a scope, or of a client in it.
     package func account(of scope: CacheScope, client: String = "") -> Account {
-        policies.account(of: scope, client: client)
+        policies.current.account(of: scope, client: client)
     }
 
     /// Returns what a scope, or a client in it, may use of a resource.

@@ -2,7 +2,7 @@ package import Authorization
 package import CacheMounts
 package import Cluster
 package import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 package import ContentStore
 package import Contexts
 package import Execution
@@ -16,7 +16,7 @@ internal import Worker
 
 /// What the builds of a node's own clients share.
 package struct Coordinator: Sendable {
-    /// The node's configuration, as far as it applies to builds.
+    /// The node's configuration, as far as it applies to builds; each build has a copy from its start.
     package struct Settings: Sendable {
         /// The platforms that this node runs; in a build's copy, the cluster's default comes before them.
         var platforms: [Platform]
@@ -24,6 +24,11 @@ package struct Coordinator: Sendable {
         let provenanceFields: CustomProvenanceFields
         let frontends: FrontendRestrictions
         let scopes: ScopePolicies
+        package var id: SettingsID?
+        /// The node's limit on the age of cached results, which those of the scopes add to.
+        package var cacheTTL: Duration = .zero
+        /// The default platform in the cluster's settings, which wins over those of the nodes.
+        package var defaultPlatform: Platform?
 
         package init(
             platforms: [Platform], provenanceFields: CustomProvenanceFields,
@@ -80,7 +85,8 @@ extension SolverShell {
     /// Creates the shell of a node's builds, which reads their sources from clients, registries and the web.
     package init(
         dispatcher: Dispatcher, metadata: SourceMetadata, contexts: LocalSources, contents: ContentDigests,
-        records: RecordIndex, disk: GarbageCollector, leases: LeaseRenewal, users: ResultUsers, policies: ScopePolicies,
+        records: RecordIndex, disk: GarbageCollector, leases: LeaseRenewal, users: ResultUsers,
+        policies: LiveSetting<ScopePolicies>,
         mounts: ClusterMounts
     ) {
         let sources = SourceIdentification(

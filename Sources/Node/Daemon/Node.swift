@@ -55,6 +55,11 @@ package final class Node: Sendable {
     package let savedImages: SavedImageService
     package let cache: any LocalCache
     package let dashboard: DashboardService
+    package let administration: any ClusterAdministration
+    let settingsService: SettingsService
+    /// Nil without a bucket or a cluster key.
+    let settingsCopy: SettingsCopy?
+    let joins: JoinService
     let imageBackend: NodeImages
     let status: NodeStatus
     let activities: ActivityService
@@ -76,12 +81,11 @@ package final class Node: Sendable {
 
     /// Opens the root directory, cleans up after a crash, binds the peer port, and starts the components.
     ///
-    /// Call `run` to join the cluster.
-    package init(_ settings: NodeConfiguration, logger: Logger) async throws {
-        var configured = settings
-        configured.scopes.untrustedSlots = max(settings.scopes.untrustedSlots, settings.worker.slots)
-        let (settings, scopes) = (configured, configured.scopes)
-        let base = try await ClusterParts(settings, logger: logger)
+    /// Call `run` to join the cluster. `live` is for a caller that needs the changing settings itself.
+    package init(_ settings: NodeConfiguration, live: LiveSettings? = nil, logger: Logger) async throws {
+        let base = try await ClusterParts(settings, live: live ?? LiveSettings(settings), logger: logger)
+        let scopes: LiveSetting<ScopePolicies> = base.live.scopes
+        let joining: JoinParts = try JoinParts(base)
         let stored = try CacheParts(base)
         let sources = try SourceParts(base, stored)
         let steps = try StepParts(base, stored, sources)
@@ -103,9 +107,13 @@ package final class Node: Sendable {
                 scopes: scopes, stores: stores, integrity: stored.integrity, cluster: cluster,
                 drainTimeout: settings.cluster.drainTimeout, jobs: jobs)
         }
+        let settingsCopy: SettingsCopy? = stored.bucket.flatMap {
+            base.root.ringFile == nil ? nil : SettingsCopy(of: base.settingsService, in: $0, keys: peers.keys)
+        }
+        let findings: ClusterFindings = ClusterFindings(settings: base.settingsService, reports: base.reports)
         let cacheSize = CacheSize { stores.snapshots.totals.bytes }
         let status = NodeStatus(
-            settings: settings, stores: stores, peers: peers, builds: builds, executor: executor,
+            findings: findings, stores: stores, peers: peers, builds: builds, executor: executor,
             steps: steps.containers,
             health: steps.health, disk: disk, savedImages: sources.savedImages, cacheSize: cacheSize,
             counters: counters, drain: drain,
@@ -114,7 +122,7 @@ package final class Node: Sendable {
             node: status, builds: own.shownBuilds, dialer: cluster, shares: steps.shares, jobs: jobs)
         let doctor = Doctor(
             settings, peers: peers, health: steps.health, steps: steps.containers, bucket: bucketService,
-            signIns: base.signIns)
+            signIns: base.signIns, cluster: findings)
         let activities = ActivityService(executor.activities, dialer: cluster)
         let recordServer = RecordServer(records: records) { steps.slots.current }
 
@@ -137,11 +145,18 @@ package final class Node: Sendable {
             revocationGate,
             base.logins,
             base.signIns,
+            base.settingsService,
+            base.reports,
+            base.removal,
+            joining.tokens,
+            joining.service,
+            joining.renewal,
 
             // A drain copies these first: unlike results, they are not rebuilt on demand.
             sources.savedImages,
             // A drain copies no results to peers once the bucket has them.
             bucketService,
+            settingsCopy,
             recordServer,
             RecordReconciliation(
                 store: stores.records, records: records, fetcher: stored.fetcher, dialer: cluster, jobs: jobs,
@@ -229,9 +244,15 @@ package final class Node: Sendable {
             peers: peers, components: components, records: recordServer, doctor: doctor, seedTimeout: base.seedTimeout,
             jobs: jobs)
         imageBackend = NodeImages(
-            settings: settings, service: sources.savedImages,
+            settings: settings, scopes: scopes, service: sources.savedImages,
             savedBlobs: sources.savedBlobs,
             pusher: sources.imagePush, activities: executor.activities, cluster: cluster)
+        administration = NodeAdministration(
+            settings: SettingsChange(service: base.settingsService, cluster: cluster, copy: settingsCopy),
+            tokens: joining.tokens, removal: base.removal, reports: base.reports)
+        settingsService = base.settingsService
+        self.settingsCopy = settingsCopy
+        joins = joining.service
         self.settings = settings
         self.logger = logger
         self.jobs = jobs
@@ -252,6 +273,9 @@ package final class Node: Sendable {
         bucket = stored.bucket
         for component in components { await component.start() }
     }
+
+    /// Tells the cluster where the client API listens, so that clients learn of this node.
+    package func announce(listening addresses: [APIAddress]) { status.findings.reports.announce(addresses) }
 
     /// Joins the cluster and serves peers until the task is cancelled or the node leaves.
     ///

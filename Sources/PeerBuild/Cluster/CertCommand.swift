@@ -47,7 +47,7 @@ struct CertCommand: ParsableCommand {
     struct Issue: ParsableCommand {
         static let configuration = CommandConfiguration(
             commandName: "issue", abstract: "Issue a client certificate with a role",
-            discussion: "Prints the `docker buildx create` command that uses the certificate.")
+            discussion: "Prints the commands that connect buildx; `docker buildx create` goes to standard output.")
 
         @Option(help: "Name of the client, for errors and the audit log")
         var name: String
@@ -105,6 +105,9 @@ struct CertCommand: ParsableCommand {
                     "warning: found no host in \(authority.nodeDirectory)/cert.pem; replace HOST below, or use --addr")
             }
             let address = addr ?? "tcp://\(host ?? "HOST"):1234"
+            Terminal.printError(
+                "Connect buildx with\n  \(CertificateFiles.connectCommand(directory: out, address: address))\nor, without failover:"
+            )
             Terminal.printResult(CertificateFiles.buildxCommand(directory: out, address: address))
         }
     }

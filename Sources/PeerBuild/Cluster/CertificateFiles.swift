@@ -49,6 +49,14 @@ enum CertificateFiles {
         URL(filePath: "\(directory)/\(name).pem").absoluteURL.path
     }
 
+    /// Returns the command that connects buildx with failover, with the client files in a directory.
+    static func connectCommand(directory: String, address: String) -> String {
+        let files: [String] = [("tlscacert", "ca"), ("tlscert", "cert"), ("tlskey", "key")].map { flag, name in
+            "--\(flag) " + path(of: name, in: directory).shellQuoted
+        }
+        return "peerbuild connect \(files.joined(separator: " ")) \(address.shellQuoted)"
+    }
+
     /// Returns the command that creates and selects a buildx builder with the client files in a directory.
     ///
     /// Each identity has its own builder. With `--node`, buildx updates one that exists instead of failing.

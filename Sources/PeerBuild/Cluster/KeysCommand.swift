@@ -80,43 +80,9 @@ struct KeysCommand: AsyncParsableCommand {
             abstract: "Install and use a new key on all nodes, and retire the other keys")
 
         @OptionGroup var flags: Flags
-        @Option(help: ArgumentHelp("Write the new key to this file, which new machines need", valueName: "file"))
-        var out: String?
+        @OptionGroup var keyFile: NewKeyFile
 
-        func run() async throws {
-            guard let out else {
-                try await flags.run(.rotate)
-                return Terminal.printError(
-                    "peerbuild: the new key is in no key file, so no new machine can join; "
-                        + "`peerbuild keys rotate --out FILE` makes one")
-            }
-            // The key is on disk before the cluster has it. `out` may be a node's key file, so it changes last.
-            let key: String = try ClusterKey.generate().base64
-            let pending: String = out + ".pending"
-            try Self.check(out)
-            do {
-                try SecretFile.write(Array("\(key)\n".utf8), to: pending)
-            } catch {
-                throw CommandError("--out \(out) cannot be written (\(error)); no key was changed")
-            }
-            do {
-                try await flags.run(.rotate, key: key)
-            } catch {
-                Terminal.printError(
-                    "peerbuild: \(out) is unchanged; the new key, which nodes may have, is in \(pending)")
-                throw error
-            }
-            guard rename(pending, out) == 0 else {
-                throw CommandError("the new key is in \(pending), because \(out) cannot be replaced; move it there")
-            }
-        }
-
-        /// Refuses to replace anything but a key file.
-        private static func check(_ out: String) throws {
-            guard out != "-", !SecretFile.exists(out) || (try? ClusterKeyRing(file: out)) != nil else {
-                throw ValidationError("--out \(out) is no key file with mode 600; name one, or a new file")
-            }
-        }
+        func run() async throws { try await keyFile.withKey { try await flags.run(.rotate, key: $0) } }
     }
 
     /// The flags that all subcommands have.

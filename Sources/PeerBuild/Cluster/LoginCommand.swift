@@ -92,10 +92,10 @@ struct LoginCommand: AsyncParsableCommand {
             context = try await store.save(context, files: files)
             Terminal.printError("peerbuild now uses the context \(context.name).")
         }
-        if login.renewal != nil {
-            Terminal.printError(
-                "For buildx, run `peerbuild connect`, which renews the certificate, or without renewal:")
-        }
+        Terminal.printError(
+            login.renewal == nil
+                ? "For buildx, run `peerbuild connect`, or without failover:"
+                : "For buildx, run `peerbuild connect`, which renews the certificate, or without renewal and failover:")
         let directory = URL(filePath: context.certificate ?? "").deletingLastPathComponent().path
         Terminal.printResult(CertificateFiles.buildxCommand(directory: directory, address: addresses[0]))
     }

@@ -10,7 +10,9 @@ internal import Protos
 extension Peerbuild_V1_StatusResponse {
     var json: JSONValue {
         let seeds = gossip.seeds.map { JSONValue(["name": $0.name, "addresses": $0.addresses, "error": $0.error]) }
-        let lists = JSONValue(["seeds": seeds, "keyring": gossip.keys.map(\.json), "warnings": gossip.warnings])
+        let lists = JSONValue([
+            "seeds": seeds, "keyring": gossip.keys.map(\.json), "warnings": gossip.warnings, "notes": gossip.notes,
+        ])
         let builds = builds.map {
             JSONValue([
                 "ref": $0.ref, "home": $0.coordinator, "vertices": $0.vertices, "completed": $0.completed,
@@ -54,7 +56,7 @@ extension Peerbuild_V1_StatusResponse {
                 .hidden("CPU"),
             ], columns: columns)
         let totals = [counters.transfers, counters.bucket.isEmpty ? nil : BucketService.summary(of: counters.bucket)]
-        for paragraph in totals.compactMap(\.self) + gossip.warnings.map({ "warning: \($0)" }) {
+        for paragraph in totals.compactMap(\.self) + gossip.notes + gossip.warnings.map({ "warning: \($0)" }) {
             text += "\n\n" + TextTable.paragraph(paragraph, columns: columns)
         }
         if let versions { text += "\n\n" + TextTable.paragraph(versions, columns: columns) }

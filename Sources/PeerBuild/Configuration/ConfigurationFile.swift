@@ -34,6 +34,8 @@ struct ConfigurationFile {
     private let root: TOMLTable
     /// The position of the table that is being read in its array of tables.
     private var element: Int?
+    /// Whether the text is the cluster's settings, in which a key that belongs to one machine is an error.
+    private let isOfCluster: Bool
     private var values = SettingValues()
     private var problems: [String] = []
 
@@ -63,13 +65,15 @@ struct ConfigurationFile {
     /// Parses TOML text.
     ///
     /// `path` appears in messages.
-    static func parse(_ text: String, path: String) throws(ConfigurationError) -> SettingValues {
+    static func parse(
+        _ text: String, path: String, isOfCluster: Bool = false
+    ) throws(ConfigurationError) -> SettingValues {
         let table: TOMLTable
         do { table = try TOMLTable(string: text) } catch {
             let reason = (error as? TOMLParseError).map { "line \($0.source.begin.line): \($0.description)" }
             throw ConfigurationError(problems: ["\(path): \(reason ?? "\(error)")"], isUsage: true)
         }
-        var file = ConfigurationFile(path: path, lines: KeyLines(text), root: table)
+        var file = ConfigurationFile(path: path, lines: KeyLines(text), root: table, isOfCluster: isOfCluster)
         for (key, value) in entries(table) { file.read(value, at: [key]) }
         file.rejectUnsupportedProtections()
         guard file.problems.isEmpty else { throw ConfigurationError(problems: file.problems, isUsage: true) }
@@ -92,7 +96,10 @@ struct ConfigurationFile {
             declared[1] = "oci"
         }
         if let setting = Self.settings[declared] { return set(setting, value, key) }
+        values.tables.insert(declared.joined(separator: "."))
         switch declared {
+        case ["debug"] where isOfCluster, ["trace"] where isOfCluster, ["worker", "oci", "gcpolicy"] where isOfCluster:
+            rejectLocal(key)
         case ["debug"], ["trace"]:
             if value.bool == nil { problems.append("\(origin(key)) must be true or false") }
             if value.bool == true, !isSet(["log", "level"]) { values.set(\.log.level, key, origin: origin(key)) }
@@ -110,6 +117,8 @@ struct ConfigurationFile {
     }
 
     private mutating func set(_ setting: NodeSetting, _ value: Value, _ key: [String]) {
+        guard !isOfCluster || SettingsDocument.section(of: setting) != nil else { return rejectLocal(key) }
+        values.tables.insert(setting.key)
         guard var texts = items(of: value, setting.syntax, key) else { return }
         if Self.belongsToBuildkitd(key) {
             let translated = BuildkitdKeys.translate(texts, of: setting)
@@ -126,6 +135,7 @@ struct ConfigurationFile {
                 assign(value, key + [name], to: &registry, NodeConfiguration.registrySettings)
                 continue
             }
+            if isOfCluster { rejectLocal(key + [name]) }
             for pair in value.array?.map({ $0.table }) ?? [nil] {
                 guard let keyFile = pair?["key"]?.string, let certificate = pair?["cert"]?.string else {
                     problems.append("\(origin(key + [name])) must be an array of tables, each with key and cert")
@@ -201,6 +211,7 @@ struct ConfigurationFile {
         guard let setting = known.first(where: { ([$0.key] + $0.aliases).contains(key[key.count - 1]) }) else {
             return reportUnknown(key)
         }
+        guard !isOfCluster || !setting.syntax.isPath else { return rejectLocal(key) }
         guard var texts = items(of: value, setting.syntax, key) else { return }
         // For buildkitd, a size of zero or a negative duration is no limit.
         if Self.belongsToBuildkitd(key) { texts = BuildkitdKeys.normalize(texts, setting.syntax) }
@@ -225,6 +236,11 @@ struct ConfigurationFile {
         // Ignoring a misspelled table of restrictions, such as `[scopes]`, would weaken security.
         guard !["scope", "role", "login", "egress"].contains(where: key[0].lowercased().hasPrefix) else { return false }
         return key.count == 1 || BuildkitdKeys.tables.contains(key[0])
+    }
+
+    private mutating func rejectLocal(_ key: [String]) {
+        let other: String = key.last == "ca" ? "put the certificate's text into ca-pem, or " : ""
+        problems.append("\(origin(key)) is not one of the cluster's settings; \(other)set it in the file of each node")
     }
 
     /// Reports a key that is not a setting: an error in PeerBuild's own tables, and a warning elsewhere.

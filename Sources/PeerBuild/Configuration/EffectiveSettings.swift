@@ -59,7 +59,7 @@ enum EffectiveSettings {
     }
 
     /// Formats a TOML basic string.
-    private static func quoted(_ text: some StringProtocol) -> String {
+    static func quoted(_ text: some StringProtocol) -> String {
         let escaped = text.unicodeScalars.map { scalar in
             switch scalar {
             case "\"", "\\": "\\\(scalar)"

@@ -41,22 +41,14 @@ struct LoadedConfiguration {
         defaults.set(\.revocationDirectory, [UserDirectories.revocations].compactMap(\.self), origin: nil)
         defaults.set(\.api.addresses, [Self.defaultSocket], origin: nil)
         defaults.set(\.worker.slots, ["\(min(CPULimit.count, NodeConfiguration.slotsRange.upperBound))"], origin: nil)
-        if given[\.cluster.keyFile] != nil {
+        if given[\.cluster.keyFile] != nil || given.isEnrolled {
             defaults.set(\.cluster.bind, ["0.0.0.0:\(configuration.cluster.bind.port)"], origin: nil)
         }
         values = given.overriding(defaults)
         self.files = files
 
-        for setting in NodeConfiguration.settings {
-            guard let value = values[setting.property] else { continue }
-            let origin = value.origin ?? setting.flag.map { "--" + $0 } ?? setting.key
-            problems += setting.apply(value.texts, to: &configuration, origin: origin)
-        }
+        problems = values.apply(to: &configuration)
         configuration.worker.lendsSlots = given[\.worker.slots] == nil
-        configuration.registries = values.registries
-        configuration.scopes.tables = values.scopes
-        configuration.disk.policies = values.gcPolicies
-        configuration.login.rules = values.loginRules ?? []
         applyBuildkitdRules()
         checkCluster()
         checkCacheLimits()
@@ -86,7 +78,7 @@ struct LoadedConfiguration {
 
     private mutating func checkCluster() {
         let cluster = configuration.cluster
-        if cluster.keyFile == nil, !cluster.bind.isLoopback {
+        if !cluster.hasKey, !cluster.bind.isLoopback {
             reject(\.cluster.bind, "needs --cluster-key-file; without a key, a node listens only on loopback")
         }
         if cluster.advertise.count > NodeConfiguration.advertiseMax {
@@ -114,7 +106,8 @@ struct LoadedConfiguration {
             reject(\.login.authorityKey, "needs --tlscacert, --tlscert and --tlskey")
         }
         if configuration.login.issuer != nil {
-            if configuration.login.signInRules.isEmpty {
+            // The rule may be in the cluster's settings, which the node checks when it has read them.
+            if configuration.login.signInRules.isEmpty, Enrollment(root: configuration.root).storedSettings == nil {
                 reject(\.login.issuer, "needs a [[login.rule]] with the provider oidc and exactly this issuer")
             }
             if configuration.http.dashboardURL?.hasPrefix("https://") != true {
@@ -145,7 +138,18 @@ extension NodeConfiguration {
             (tls?.diagnose() ?? []) + registries.sorted { $0.key < $1.key }.flatMap { $1.diagnose(host: $0) }
         }
         if let key = login.authorityKey, let bundle = api.tlsCA {
-            result.process.signCertificate = try Self.signer(key: key, bundle: bundle)
+            let files: AuthorityFiles = try AuthorityFiles(key: key, bundle: bundle)
+            result.process.nodeIssuer = files
+            result.process.signCertificate = { client, publicKey, seconds throws(LoginError) in
+                try files.load().sign(client, publicKey: publicKey, seconds: seconds)
+            }
+        }
+        result.process.certificateLifetimes = { CertificateAuthority.lifetimes(in: $0) }
+        result.process.certifiedHosts = api.tlsCertificate.map { CertificateAuthority.names(in: $0).hosts } ?? []
+        result.process.parseSettings = { text in
+            do throws(ConfigurationError) { return (try SettingsDocument(parsing: text, name: "settings"), []) } catch {
+                return (SettingsDocument(), error.problems)
+            }
         }
         if let path = login.clientSecretFile, login.authorityKey != nil, access(path, R_OK) != 0 {
             throw ConfigurationError(problems: ["login.client-secret-file: \(path) cannot be read; check the path"])
@@ -161,20 +165,6 @@ extension NodeConfiguration {
             result.worker.networkMode = .host
         }
         return result
-    }
-
-    /// Checks the CA's files, and returns a signer that reads them for each login, so that they can be replaced.
-    private static func signer(key: String, bundle: String) throws -> CertificateSigner {
-        do throws(TLSError) { _ = try CertificateAuthority(keyPath: key, bundlePath: bundle) } catch {
-            throw ConfigurationError(problems: ["--login-ca-key: \(error.reason); name the key of the --tlscacert"])
-        }
-        return { client, publicKey, seconds throws(LoginError) in
-            let authority: CertificateAuthority
-            do throws(TLSError) { authority = try CertificateAuthority(keyPath: key, bundlePath: bundle) } catch {
-                throw .unavailable(error.reason)
-            }
-            return try authority.sign(client, publicKey: publicKey, seconds: seconds)
-        }
     }
 
     private static func readKeys(from file: String) throws -> ClusterKeyRing {

@@ -30,6 +30,10 @@ struct SettingValues {
     var gcPolicies: [DiskLimits.Policy]?
     /// The parsed `[[login.rule]]` tables, or nil if there are none.
     var loginRules: [LoginRule]?
+    /// The keys and tables that a file names, also if they are empty.
+    var tables: Set<String> = []
+    /// Whether the values include those of an `Enrollment`.
+    var isEnrolled: Bool = false
     /// Warnings about settings that have no effect.
     var warnings: [String] = []
 
@@ -89,7 +93,24 @@ struct SettingValues {
         merged.gcPolicies = gcPolicies ?? merged.gcPolicies
         merged.loginRules = loginRules ?? merged.loginRules
         merged.warnings += warnings
+        merged.isEnrolled = isEnrolled || other.isEnrolled
         return merged
+    }
+
+    /// Parses the values into a configuration, and returns an error for each invalid one.
+    func apply(to configuration: inout NodeConfiguration) -> [String] {
+        var problems: [String] = []
+        for setting in NodeConfiguration.settings {
+            guard let value = self[setting.property] else { continue }
+            let origin = value.origin ?? setting.flag.map { "--" + $0 } ?? setting.key
+            problems += setting.apply(value.texts, to: &configuration, origin: origin)
+        }
+        configuration.registries = registries
+        configuration.scopes.tables = scopes
+        configuration.disk.policies = gcPolicies
+        configuration.login.rules = loginRules ?? []
+        configuration.cluster.isEnrolled = isEnrolled
+        return problems
     }
 
     /// Adds the sockets of systemd's socket activation to the client addresses, in place of the default address.

@@ -11,6 +11,7 @@ extension ConnectCommand {
     /// The interval at which the proxy checks whether a person's certificate is due, also after the machine has slept.
     private static let renewalInterval = Duration.seconds(10)
     private static let responseTimeout = Duration.seconds(10)
+    private static let learningInterval: Duration = .seconds(60)
 
     func runInForeground(at address: APIAddress) async throws {
         guard address.isLocal else {
@@ -40,7 +41,7 @@ extension ConnectCommand {
         in parent: String, _ body: @escaping @Sendable (FailoverProxy) async throws -> Void
     ) async throws {
         let choice = try choice()
-        let nodes = choice.addresses
+
         let credentials = try ProxyCredentials(choice.tlsFlags, login: login.map { ($0, token) }, below: parent)
         defer { credentials.remove() }
         let stopped = Promise<Void>()
@@ -51,6 +52,9 @@ extension ConnectCommand {
         } or: {
             let renewal = try await credentials.logIn()
             try await choice.renew(environment: ProcessInfo.processInfo.environment)
+            let current: ConnectionFlags.Choice = await choice.learning(
+                isForced: true, environment: ProcessInfo.processInfo.environment)
+            let nodes: [APIAddress] = order(of: current)
             try await choice.explaining { try await Self.check(nodes, credentials.tls) }
             let proxy = FailoverProxy(to: nodes, tls: credentials.tls) {
                 Terminal.printError("\(Date.now.ISO8601Format()) \($0)")
@@ -58,9 +62,28 @@ extension ConnectCommand {
             try await firstToEnd {
                 try await body(proxy)
             } or: {
+                async let learning: Void = Self.keepLearning(current, for: proxy)
                 if choice.context?.login != nil { try await Self.keepRenewing(choice) }
                 try await credentials.renew(after: renewal)
+                await learning
             }
+        }
+    }
+
+    /// Returns the addresses with a random node first, so that the jobs of a team do not all load the same one.
+    private func order(of choice: ConnectionFlags.Choice) -> [APIAddress] {
+        guard choice.isExplicit, !inOrder else { return choice.addresses }
+        let former: [String] = choice.followsContext ? choice.context?.learned?.former ?? [] : []
+        return choice.addresses.filter { !former.contains($0.description) }.shuffled()
+            + choice.addresses.filter { former.contains($0.description) }
+    }
+
+    /// Tells the proxy of the nodes that join its context's cluster, until the task is cancelled.
+    private static func keepLearning(_ first: ConnectionFlags.Choice, for proxy: FailoverProxy) async {
+        var choice: ConnectionFlags.Choice = first
+        while choice.followsContext, (try? await Task.sleep(for: learningInterval)) != nil {
+            choice = await choice.learning(isForced: true, environment: ProcessInfo.processInfo.environment)
+            proxy.use(choice.addresses)
         }
     }
 

@@ -14,6 +14,7 @@ struct ConnectCommand: AsyncParsableCommand {
             Starts a proxy in the background and selects it as buildx's builder. A build then continues on another node \
             if its node is lost. Saves a context, and prints the variables that select the proxy, for `eval`.
 
+            The proxy picks a random node and keeps it. Without addresses, it also uses the nodes that join later.
             With $CI set, the proxy ends with the job. Otherwise it runs until `peerbuild connect --stop`.
             """)
 
@@ -50,6 +51,8 @@ struct ConnectCommand: AsyncParsableCommand {
             "Admit this user on the port of --listen, besides root and the proxy's own; repeatable", valueName: "uid"))
     var allowedUsers: [UInt32] = []
 
+    @Flag(help: "Try the addresses in their order, instead of starting at a random one")
+    var inOrder: Bool = false
     @Flag(help: "Remove the builder, and end the proxy after its builds")
     var stop = false
 
@@ -63,7 +66,7 @@ struct ConnectCommand: AsyncParsableCommand {
         let hasOwnIdentity = login != nil || environment["PEERBUILD_TLSCERT_DATA"]?.isEmpty == false
         guard let context = choice.context, hasOwnIdentity || context.addresses.contains(where: ProxyBuilder.isProxy)
         else { return choice }
-        if hasOwnIdentity { flags.address = flags.address ?? context.addresses.joined(separator: ",") }
+        if hasOwnIdentity { flags.address = flags.address ?? context.allAddresses.joined(separator: ",") }
         flags.contextName = nil
         return try flags.withoutCurrentContext.choice(environment: environment)
     }
@@ -74,7 +77,12 @@ struct ConnectCommand: AsyncParsableCommand {
         guard choice.isExplicit else { return }
         if let context = choice.context, connection.tlsFlags.certificate == nil {
             let given = choice.addresses.map(\.description)
-            if connection.contextName != nil { try await ContextStore().update(context.name) { $0.addresses = given } }
+            if connection.contextName != nil, !choice.followsContext {
+                try await ContextStore().update(context.name) {
+                    $0.addresses = given
+                    $0.learned = nil
+                }
+            }
             return Terminal.printError("The proxy uses the context \(context.name).")
         }
         let hasData = ProcessInfo.processInfo.environment.contains { name, value in

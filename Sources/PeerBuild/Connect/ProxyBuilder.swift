@@ -96,13 +96,7 @@ struct ProxyBuilder: Sendable {
     private func buildx(_ arguments: [String]) async throws -> Bool {
         try await BlockingThread.run {
             func run(_ command: [String]) throws -> (status: Int32, output: String) {
-                let pipe = Pipe()
-                let status = try ClientProgram(command, timeout: Self.buildxTimeout, log: pipe.fileHandleForWriting)
-                    .wait()
-                try? pipe.fileHandleForWriting.close()
-                return (
-                    status, status == 0 ? "" : String(decoding: pipe.fileHandleForReading.availableData, as: UTF8.self)
-                )
+                try ClientProgram.run(command, timeout: Self.buildxTimeout)
             }
             guard let program = try Self.programs.first(where: { try run($0 + ["version"]).status == 0 }) else {
                 return false
@@ -111,7 +105,7 @@ struct ProxyBuilder: Sendable {
             guard status != 0 else { return true }
             throw CommandError(
                 "`\((program + arguments).joined(separator: " "))` failed: "
-                    + "\(output.trimmingCharacters(in: .whitespacesAndNewlines)); choose another --name")
+                    + "\(output); choose another --name")
         }
     }
 

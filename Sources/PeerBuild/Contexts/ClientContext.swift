@@ -27,6 +27,12 @@ struct ClientContext: Codable, Hashable, Sendable {
     var key: String?
     var serverName: String?
     var login: Login?
+    var learned: LearnedAddresses?
+
+    /// The addresses of the nodes that are likely to be up.
+    var likelyAddresses: [String] { learned?.candidates(besides: addresses) ?? addresses }
+    /// All addresses, in the order in which they are tried.
+    var allAddresses: [String] { likelyAddresses + (learned?.former ?? []) }
 
     /// Creates a context that is named after a host.
     init(host: String, addresses: [String], tls: NodeConnection.TLS? = nil) {
@@ -162,6 +168,9 @@ struct ContextStore: Sendable {
             if context != before { try Self.write(context, to: directory) }
         }
     }
+
+    /// Whether this user can change a context; that of a CI runner may be read-only.
+    func isWritable(_ name: String) -> Bool { directory(of: name).map { access($0, W_OK) == 0 } ?? false }
 
     func use(_ name: String) throws {
         _ = try read(name)

@@ -61,7 +61,7 @@ struct BuildkitdArguments {
         var values = SettingValues()
         values.set(\.root, [root], origin: nil)
         values.set(\.api.addresses, [socket] + [LoadedConfiguration.defaultSocket].filter(canCreate), origin: nil)
-        guard given[\.cluster.keyFile] == nil else { return values }
+        guard given[\.cluster.keyFile] == nil, !given.isEnrolled else { return values }
         // Several standalone builders may share the host's network, so they must not use a fixed port.
         values.set(\.cluster.bind, ["127.0.0.1:0"], origin: nil)
         // As with buildkitd, steps reach the services of their job on localhost. A builder for others keeps them isolated.

@@ -16,7 +16,7 @@ enum AccountKey {
     ///
     /// It is also nil without a place for it, as in a read-only container, where the node can only run alone.
     static func load(for configuration: NodeConfiguration, logger: Logger) throws -> ClusterKey? {
-        guard configuration.process.keys == nil else { return nil }
+        guard configuration.process.keys == nil, !configuration.cluster.isEnrolled else { return nil }
         try? FileManager.default.createDirectory(
             at: URL(fileURLWithPath: path).deletingLastPathComponent(), withIntermediateDirectories: true,
             attributes: [.posixPermissions: 0o700])

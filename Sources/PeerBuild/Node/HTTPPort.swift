@@ -19,8 +19,6 @@ struct HTTPPort {
     private let access: HTTPServer.Access
     /// The default port, if it was in use and another one was chosen.
     private let takenPort: UInt16?
-    /// The DNS names and IP addresses in the node's certificate.
-    let certifiedHosts: [String]
 
     /// Returns nil for `--http off`.
     init?(_ configuration: NodeConfiguration) throws {
@@ -33,7 +31,7 @@ struct HTTPPort {
         socket = try Self.open(wanted, mayMove: configuration.http.address == .automatic)
         guard case .tcp(let host, let port) = socket.address else { preconditionFailure("\(socket.address) is no TCP") }
         address = PeerAddress(host: host, port: port)
-        certifiedHosts = api.tlsCertificate.map { CertificateAuthority.names(in: $0).hosts } ?? []
+
         takenPort = wanted.port != 0 && wanted.port != port ? wanted.port : nil
     }
 

@@ -58,16 +58,20 @@ struct NodeCommand: AsyncParsableCommand {
     /// Merges the flags, the environment, the configuration files and the defaults, in this order of precedence.
     ///
     /// `defaultFiles` are read unless `--config` or `PEERBUILD_CONFIG` is set. `inherited` has the addresses of systemd's
-    /// sockets, and is nil if this process will not serve clients.
+    /// sockets, and is nil if this process will not serve clients. `assumesEnrollment` is for a node that is about to join.
     func load(
         environment: [String: String], defaultFiles: [String] = [], inherited: [String]? = [],
-        as buildkitd: BuildkitdArguments? = nil
+        as buildkitd: BuildkitdArguments? = nil, assumesEnrollment: Bool = false
     ) throws(ConfigurationError) -> LoadedConfiguration {
         var (values, files) = try SettingValues.read(config, environment: environment, defaultFiles: defaultFiles)
         let unknown: (warnings: [String], problems: [String]) = UnknownVariables.check(environment)
         guard unknown.problems.isEmpty else { throw ConfigurationError(problems: unknown.problems, isUsage: true) }
         values.warnings += unknown.warnings
         values = flags.values.overriding(buildkitd?.values ?? SettingValues()).overriding(values)
+        let root: String? =
+            (values[\.root] ?? buildkitd.flatMap { _ in BuildkitdArguments.defaults(for: values)[\.root] })?.texts.last
+        values = values.overriding(
+            try Enrollment(root: root ?? LoadedConfiguration.defaultRoot).settings(isAssumed: assumesEnrollment))
         if let inherited {
             try values.addInheritedSockets(inherited)
         } else {
@@ -98,5 +102,8 @@ struct NodeCommand: AsyncParsableCommand {
         }
         guard problems.isEmpty else { throw ConfigurationError(problems: problems) }
         Terminal.printResult(EffectiveSettings.text(loaded))
+        if Enrollment(root: configuration.root).storedSettings != nil {
+            Terminal.printError("peerbuild: the cluster's settings replace some of these; see `peerbuild config show`")
+        }
     }
 }

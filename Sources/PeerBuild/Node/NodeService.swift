@@ -36,7 +36,7 @@ extension NodeCommand {
             let port = try HTTPPort(configuration)
             configuration.process.httpAddress = port?.address
             configuration.process.httpHasTLS = port?.hasTLS ?? false
-            configuration.process.certifiedHosts = port?.certifiedHosts ?? []
+
             configuration.process.isInContainer = FileManager.default.fileExists(atPath: imageEntrypoint)
             let service = try await RunningNode.start(configuration, inherited: inherited, logger: logger)
             setSocketOwners(api, except: inherited.addresses, logger)
@@ -103,10 +103,11 @@ final class RunningNode: Sendable {
         let tracing = Tracing.ofNode(configuration.name, logger: logger)
         configuration.process.spans = tracing?.spans
         configuration.process.makeProxyAuthority = { try ProxyAuthority.generate() }
-        let builds = BuildRegistry(scopes: configuration.scopes)
+        let live: LiveSettings = LiveSettings(configuration)
+        let builds = BuildRegistry(scopes: live.scopes)
         configuration.process.runningBuilds = builds
         configuration.process.accountKey = try AccountKey.load(for: configuration, logger: logger)
-        let node = try await Node(configuration, logger: logger)
+        let node = try await Node(configuration, live: live, logger: logger)
         let socketPaths: [String] = configuration.api.addresses.compactMap { address in
             if case .unix(let path) = address { path } else { nil }
         }
@@ -121,12 +122,13 @@ final class RunningNode: Sendable {
             let server = try APIServer(
                 addresses: configuration.api.addresses, inherited: inherited, tls: configuration.api.tls,
                 screening: screening,
-                roles: configuration.roles, backend: node.builds,
+                roles: live.roles, backend: node.builds,
                 history: node.history, cluster: node, builds: builds, running: node.history,
                 live: node.dashboard.cluster,
-                images: node.images, gate: node.admissionGate,
+                images: node.images, administration: node.administration, gate: node.admissionGate,
                 telemetry: APITelemetry(node: configuration.name, meters: node.meters, spans: node.spans),
                 isJoining: { node.isJoining }, logger: logger)
+            node.announce(listening: server.addresses)
             let running = RunningNode(node: node, server: server, gate: gate, tracing: tracing)
             let shown = server.addresses.map(\.description).joined(separator: ", ")
             logger.notice("node \(configuration.name) serves clients at \(shown) and peers at \(node.peerAddress)")

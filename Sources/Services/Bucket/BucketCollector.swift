@@ -23,7 +23,7 @@ struct BucketCollector: Sendable {
 
     let client: BucketClient
     let sources: [any BucketSource]
-    let scopes: ScopePolicies
+    let scopes: LiveSetting<ScopePolicies>
 
     var limits: RetentionPlan.Limits {
         .init(bytes: client.settings.bytesMax, usedSince: UnixTime.seconds - client.settings.ageMax.components.seconds)
@@ -129,7 +129,7 @@ struct BucketCollector: Sendable {
         }
         return try await BlockingThread.run {
             plan.value.withLock { plan in
-                plan.decide(limits, isUntrusted: dropsObsolete ? scopes.isUntrusted : { _ in false })
+                plan.decide(limits, isUntrusted: dropsObsolete ? scopes.current.isUntrusted : { _ in false })
                 return plan
             }
         }

@@ -1,7 +1,7 @@
 package import Authorization
 package import Cluster
 package import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 internal import Logging
 internal import Synchronization
 internal import Tasks
@@ -25,7 +25,7 @@ package final class BucketService: NodeComponent {
 
     /// The `sources` make their offers in this order.
     package init(
-        _ client: BucketClient, sources: [any BucketSource], scopes: ScopePolicies, stores: NodeStores,
+        _ client: BucketClient, sources: [any BucketSource], scopes: LiveSetting<ScopePolicies>, stores: NodeStores,
         integrity: StoreIntegrity, cluster: any ClusterMembership, drainTimeout: Duration, jobs: TaskRegistry
     ) {
         shareOfDrain = drainTimeout > .zero ? drainTimeout / 2 : client.settings.exitTimeout

@@ -150,7 +150,7 @@ extension ClusterMounts: CacheMountProvider {
             let allowsSecrets =
                 scope == context.scope
                 || context.build?.secretSharingScopes.contains(scope) == true
-                    && settings.scopes.sharesSecretResults(of: scope)
+                    && settings.scopes.current.sharesSecretResults(of: scope)
             let generation = generation(of: mount.key, in: context.scope)
             sources.append(
                 BranchRequest.Source(

@@ -1,10 +1,10 @@
 package import Authorization
-internal import ClusterModel
+package import ClusterModel
 
 /// The operator's settings for cache mounts.
 ///
 /// In a list of ids, a trailing `*` matches any suffix.
-package struct MountSettings: Sendable, Hashable {
+package struct MountSettings: Sendable {
     /// Substrings of the ids of well-known caches whose tools compare content or versions, never modification times.
     private static let knownDownloadCaches: [String] = [
         "go-build", "pkg/mod", "cache/apt", "lib/apt", "cache/apk", "cache/dnf", "cache/yum", "cache/zypp",
@@ -30,7 +30,7 @@ package struct MountSettings: Sendable, Hashable {
     /// The further time after which it is synced, and its snapshot offered to another node.
     package var replicaDelay = Duration.seconds(4)
     /// This node's tables, which must also allow a scope to inherit a mount with secrets.
-    package var scopes = ScopePolicies()
+    package var scopes: LiveSetting<ScopePolicies> = LiveSetting(ScopePolicies())
 
     /// Creates settings that share all mounts.
     package init() {}

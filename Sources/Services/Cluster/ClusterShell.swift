@@ -64,6 +64,8 @@ package actor ClusterShell: ClusterMembership {
     private let failedDials = Mutex<Set<PeerID>>([])
     /// Whether a clone kept this node's identity, which makes the member table stale.
     private var hasRelinquishedIdentity = false
+    /// The nodes that an administrator has removed; gossip may still know them.
+    private var removed: Set<PeerID> = []
 
     package init(
         own: Member, links: PeerLinks, file: MemberSnapshotFile, logger: Logger, makeShell: @escaping ShellFactory
@@ -145,22 +147,39 @@ package actor ClusterShell: ClusterMembership {
     package var directBytesMax: Int { state.directBytesMax }
 
     /// All members in the table, including this node, sorted by ID.
-    package var allMembers: [Member] { hasRelinquishedIdentity ? [state.own] : state.members }
+    package var allMembers: [Member] { hasRelinquishedIdentity ? [state.own] : withoutRemoved(state.members) }
 
     /// All members except those that left long ago, and the current time for computing the age of their load.
     package var membersNow: ([Member], MonotonicInstant) {
         let now = shell.assumeIsolated { $0.now }
-        return (hasRelinquishedIdentity ? [state.own] : state.members(leftWithin: Self.leftMemberTTL, at: now), now)
+        return (
+            hasRelinquishedIdentity
+                ? [state.own] : withoutRemoved(state.members(leftWithin: Self.leftMemberTTL, at: now)), now
+        )
+    }
+
+    private func withoutRemoved(_ members: [Member]) -> [Member] { members.filter { !removed.contains($0.id) } }
+
+    /// Refuses these nodes from now on, and reports them to the rest of this node as having left.
+    package func exclude(_ nodes: [PeerID]) {
+        let new: Set<PeerID> = Set(nodes).subtracting(removed).subtracting([selfID])
+        guard !new.isEmpty else { return }
+        removed.formUnion(new)
+        links.assumeIsolated { [removed] in $0.refuse(removed) }
+        for member in state.members where new.contains(member.id) && member.state != .left {
+            report(MemberChange(leaving: member))
+        }
+        snapshotFile.save(snapshotFile.load().filter { !removed.contains($0.id) })
     }
 
     private var state: Membership { shell.assumeIsolated { $0.membership } }
 
     private func receive(_ output: MembershipShell.Output) {
         switch output {
-        case .event(.changed(let change)): report(change)
+        case .event(.changed(let change)): if !removed.contains(change.member.id) { report(change) }
         case .event(let event): enqueue(event)
         case .notice(let notice): log(notice)
-        case .persist(let members): snapshotFile.save(members)
+        case .persist(let members): snapshotFile.save(members.filter { !removed.contains($0.id) })
         case .clockJumped(let step):
             clockJumps += 1
             logClockJump(step)

@@ -1,5 +1,5 @@
 internal import ClusterKeys
-internal import ClusterModel
+package import ClusterModel
 internal import GoFormats
 package import Gossip
 package import Interfaces
@@ -56,6 +56,8 @@ package actor KeyShell: NodeComponent {
     /// The answers for peers' exchanges, while their event is handled.
     private var answers: [UInt64: ClusterKeyRing] = [:]
     private var isOver = false
+    /// The members that get the same replacement of the ring, until it is applied to the links.
+    private var retained: Set<PeerID> = []
     private var causes = RateLimitedLog<String>()
     /// The callers that wait for a command, by its token.
     private var waiting: [UInt64: CheckedContinuation<Void, any Error>] = [:]
@@ -234,6 +236,7 @@ package actor KeyShell: NodeComponent {
     private func describe(_ cause: Rotation.Cause) -> String {
         switch cause {
         case .gracePeriodEnded: "a retired key expired"
+        case .replaced: "a node was removed"
         case .ordered(let step): "an operator's \(step.rawValue) command"
         case .learned(let peer): peer.map { "node \(cluster.name(of: $0)) had newer keys" } ?? "a peer had newer keys"
         }
@@ -247,7 +250,7 @@ package actor KeyShell: NodeComponent {
             let (fresh, before) = (rotation.ring, used)
             used = fresh
             do {
-                try await links.replaceKeys(fresh)
+                try await links.replaceKeys(fresh, retained: exchange(&retained, with: []))
             } catch {
                 logger.error("cannot apply the key ring to the peer links", metadata: ["error": "\(error)"])
             }
@@ -266,9 +269,15 @@ package actor KeyShell: NodeComponent {
             try await applying.current()?.value
             let timedOut = PeerCallError.timedOut(.keys, exchange.peer)
             let answer = try await withTimeout(Self.exchangeTimeout, orThrow: timedOut) {
-                try await openUnlessCancelled {
+                let stream: any PeerStream = try await openUnlessCancelled {
                     try await links.open(PeerService.keys.name, to: exchange.address, expecting: exchange.peer)
-                }.exchange(exchange.message)
+                }
+                // A member that has yet to replace its ring would pass the new key on to a removed node.
+                guard await links.hasProvenKey(exchange.peer) else {
+                    stream.reset()
+                    throw timedOut
+                }
+                return try await stream.exchange(exchange.message)
             }
             handle(.exchangeAnswered(number: exchange.number, try ClusterKeyRing(decoding: answer)))
         } catch {
@@ -294,6 +303,30 @@ package actor KeyShell: NodeComponent {
     }
 
     // MARK: Commands
+
+    /// Whether the node has a key ring of its own, which commands can change.
+    package var isChangeable: Bool { file != nil }
+
+    /// Replaces all keys of this node with one, and closes its links except those to the `members` that get it too.
+    ///
+    /// `caller` is the peer that asks for it; nil for a client of this node.
+    package func replace(with key: ClusterKey, members: Set<PeerID>, caller: PeerID?) async throws {
+        guard file != nil else { throw KeyCommandError.ring(.noKey) }
+        let before: [UInt8] = rotation.ring.mapKey
+        try await applying.current()?.value
+        guard rotation.ring.primary.fingerprint != key.fingerprint else { return }
+        if let caller {
+            // A removed node's request may have been read before another replacement closed its link.
+            guard await links.hasProvenKey(caller), rotation.ring.mapKey == before else { throw KeyCommandError.busy }
+        }
+        retained = members
+        handle(.replaced(by: ClusterKeyRing(primary: key)))
+        guard rotation.ring.primary.fingerprint == key.fingerprint else {
+            retained = []
+            throw KeyCommandError.notPersisted
+        }
+        try await applying.current()?.value
+    }
 
     /// Runs an operator's command on this node and all live members.
     package func change(_ change: KeyChange) async throws {

@@ -85,7 +85,7 @@ package actor LocalSources {
 
     private let root: String
     private let snapshots: SnapshotStore
-    private let scopes: ScopePolicies
+    private let scopes: LiveSetting<ScopePolicies>
     /// Nil outside a node.
     private let cluster: Cluster?
     /// Nil outside a node.
@@ -98,7 +98,8 @@ package actor LocalSources {
 
     package init(
         root: String, snapshots: SnapshotStore, cluster: Cluster? = nil, integrity: StoreIntegrity? = nil,
-        scopes: ScopePolicies = ScopePolicies(), revocation: @escaping @Sendable (CacheScope) -> Int64 = { _ in 0 }
+        scopes: LiveSetting<ScopePolicies> = LiveSetting(ScopePolicies()),
+        revocation: @escaping @Sendable (CacheScope) -> Int64 = { _ in 0 }
     ) throws {
         self.revocation = revocation
         self.scopes = scopes
@@ -251,7 +252,7 @@ package actor LocalSources {
         directories[sync.name] = Entry(layer: layer.id, checked: checked, lastUsed: uses)
         guard directories.count > Self.entriesMax else { return }
         let teams = Dictionary(grouping: directories) {
-            scopes.owner(of: CacheScope(PersistentDirectory(path: root + "/" + $0.key).scopePath) ?? .root).team
+            scopes.current.owner(of: CacheScope(PersistentDirectory(path: root + "/" + $0.key).scopePath) ?? .root).team
         }
         let largest = teams.values.max { $0.count < $1.count } ?? []
         if let oldest = largest.min(by: { ($0.value.lastUsed, $0.key) < ($1.value.lastUsed, $1.key) }) {
@@ -280,7 +281,7 @@ package actor LocalSources {
 
 extension LocalSources: NodeComponent {
     package func cacheUsage() async throws -> [CacheUsage] {
-        try await BlockingThread.run { [contexts = usage(), scopes] in
+        try await BlockingThread.run { [contexts = usage(), scopes = scopes.current] in
             contexts.compactMap { name, directory, layer in
                 var usage = CacheUsage(directory, id: name, kind: "source.local", isInUse: false, scopes)
                 usage?.parents = [layer.hex]

@@ -1,12 +1,12 @@
 package import Authorization
-internal import ClusterModel
+package import ClusterModel
 package import Interfaces
 
 /// The retention policy of build records.
 ///
 /// A record expires when it is older than `age` and not among its team's newest `count`; pinned records never expire. A node
 /// also has hard limits for bursts of builds, and then drops the oldest records of the scopes that use the most.
-package struct HistoryLimits: Sendable, Hashable {
+package struct HistoryLimits: Sendable {
     /// The maximum number of entries per node, including replicas and tombstones.
     package static let entriesMax = StateLimit.buildRecords.capacity
     /// The maximum number of pinned entries per node; they are never evicted.
@@ -22,7 +22,7 @@ package struct HistoryLimits: Sendable, Hashable {
 
     package var age: Duration
     package var count: Int
-    package var scopes = ScopePolicies()
+    package var scopes: LiveSetting<ScopePolicies> = LiveSetting(ScopePolicies())
     /// The maximum size of all blobs on this node's disk.
     private var blobBytes = Self.blobBytesMax
 
@@ -45,6 +45,7 @@ package struct HistoryLimits: Sendable, Hashable {
             return "\(pinned.count) build records are pinned at this node, which is the maximum; unpin or delete some"
         }
         guard !entry.scope.isRoot else { return nil }
+        let scopes: ScopePolicies = scopes.current
         let team = scopes.owner(of: entry.scope).team
         var limits = scopes.limits(of: entry.scope, within: Int64(Self.pinnedMax / 2))
         if !team.isUntrusted {
@@ -73,7 +74,7 @@ package struct HistoryLimits: Sendable, Hashable {
         guard mayBeOld || share(of: all.reduce(Usage()) { $0.adding($1) }) > 1 else { return [] }
         let newestFirst = all.sorted { ($0.created, $0.reference) > ($1.created, $1.reference) }
         let teams = Dictionary(
-            uniqueKeysWithValues: Set(newestFirst.map(\.scope)).map { ($0, scopes.owner(of: $0).team) })
+            uniqueKeysWithValues: Set(newestFirst.map(\.scope)).map { ($0, scopes.current.owner(of: $0).team) })
         var records: [DiskOwner: Int] = [:]
         var (expired, rest) = ([String](), [HistoryEntry]())
         for entry in newestFirst {

@@ -38,7 +38,7 @@ final class HistoryServer: Sendable {
 
     /// Reserves a build's reference, and returns the summaries of this node's record and earlier reservation for it.
     func reserve(_ build: HistoryEntry) -> [HistoryEntry] {
-        let account = store.limits.scopes.account(of: build.scope)
+        let account = store.limits.scopes.current.account(of: build.scope)
         let earlier = reservations.withLock { $0.reserve(build, of: account, at: SystemClock().elapsed) }
         return [store.entry(of: build.reference)?.outline, earlier].compactMap(\.self)
     }

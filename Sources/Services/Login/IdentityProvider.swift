@@ -23,7 +23,7 @@ final class IdentityProvider: Sendable {
     private static let discoveryTTL = Duration.seconds(600)
     private static let reasonBytesMax: Int = 300
 
-    private let settings: LoginSettings
+    let settings: LoginSettings
     private let issuer: LoginRule.Issuer
     private let keys: IssuerKeys
     private let discovered = Mutex<(document: JSONValue, at: ContinuousClock.Instant)?>(nil)
@@ -149,7 +149,7 @@ final class IdentityProvider: Sendable {
     private func send(_ request: HTTPRequest, with client: HTTPClient) async throws -> [UInt8] {
         var request = request
         request.followsRedirects = false
-        request.trust.authorities = try issuer.authority.map(IssuerKeys.read) ?? []
+        request.trust.authorities = try IssuerKeys.authorities(of: issuer)
         request.set("Accept", "application/json")
         let response = try await client.send(request)
         let body = try await response.bytes(upTo: IssuerKeys.documentBytesMax) ?? []

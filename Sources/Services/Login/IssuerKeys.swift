@@ -112,7 +112,7 @@ package actor IssuerKeys {
         var request = HTTPRequest(url: url)
         // A redirect could leave TLS.
         request.followsRedirects = false
-        request.trust.authorities = try issuer.authority.map(read) ?? []
+        request.trust.authorities = try authorities(of: issuer)
         if let path = issuer.tokenFile {
             let token = TextFile.word(in: String(decoding: try read(path), as: UTF8.self))
             request.set("Authorization", "Bearer " + token)
@@ -123,6 +123,11 @@ package actor IssuerKeys {
             throw LoginError.unavailable("\(url) is not JSON of at most \(documentBytesMax) bytes")
         }
         return json
+    }
+
+    /// Returns the certificates of the CAs that a rule names for its issuer's server.
+    static func authorities(of issuer: LoginRule.Issuer) throws -> [UInt8] {
+        Array((issuer.authorityText.map { $0 + "\n" } ?? "").utf8) + (try issuer.authority.map(read) ?? [])
     }
 
     /// Reads a file at each use, because Kubernetes replaces tokens.

@@ -1,8 +1,8 @@
 package import Authorization
 package import Cluster
-internal import ClusterModel
+package import ClusterModel
 internal import Foundation
-internal import Gossip
+package import Gossip
 package import HTTPServing
 package import Logging
 internal import Signatures
@@ -31,8 +31,8 @@ package final class LoginService: NodeComponent {
         "build_number", "preferred_username",
     ]
 
-    let settings: LoginSettings
-    let policies: ScopePolicies
+    private let liveSettings: LiveSetting<LoginSettings>
+    private let livePolicies: LiveSetting<ScopePolicies>
     let sign: CertificateSigner?
     let dialer: any PeerDialer
     let isRevoked: @Sendable (_ identity: String) -> Bool
@@ -40,14 +40,17 @@ package final class LoginService: NodeComponent {
     private let limit = Mutex(LoginRateLimit())
     private let auditLog: Logger
 
+    var settings: LoginSettings { liveSettings.current }
+    var policies: ScopePolicies { livePolicies.current }
+
     /// `sign` is nil at a node without the CA's key.
     package init(
-        _ settings: LoginSettings, policies: ScopePolicies, sign: CertificateSigner?,
+        _ settings: LiveSetting<LoginSettings>, policies: LiveSetting<ScopePolicies>, sign: CertificateSigner?,
         dialer: any PeerDialer, isRevoked: @escaping @Sendable (_ identity: String) -> Bool, jobs: TaskRegistry,
         logger: Logger
     ) {
-        self.settings = settings
-        self.policies = policies
+        liveSettings = settings
+        livePolicies = policies
         self.sign = sign
         self.dialer = dialer
         self.isRevoked = isRevoked
@@ -96,7 +99,7 @@ package final class LoginService: NodeComponent {
 
     /// Returns the response of a member that has the CA's key.
     func forward(_ call: (PeerID) async throws -> HTTPServerResponse) async -> HTTPServerResponse {
-        let signers = dialer.livePeers.filter { $0.metadata.capabilities.contains(.login) }
+        let signers = dialer.signers
         for peer in signers.shuffled().prefix(Self.forwardAttempts) {
             if let response = try? await call(peer.id) { return response }
         }
@@ -143,6 +146,15 @@ package final class LoginService: NodeComponent {
         return (status, "\(error) (node \(dialer.name(of: dialer.selfID)))")
     }
 
+    /// Returns the certificates in the file of `--tlscacert`, which may have a key too.
+    static func certificates(in path: String?) throws(LoginError) -> String {
+        guard let path, let bundle = try? String(contentsOfFile: path, encoding: .utf8) else {
+            throw .unavailable("--tlscacert cannot be read")
+        }
+        return bundle.matches(of: /-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/).map { $0.output + "\n" }
+            .joined()
+    }
+
     private func guest() throws(LoginError) -> ClientIdentity {
         // 128 bits, so that no guest gets the scope of an earlier one.
         let id = String(UInt128.random(in: .min ... .max), radix: 16)
@@ -162,6 +174,7 @@ package final class LoginService: NodeComponent {
             throw .malformed("the header Authorization must be \"Bearer TOKEN\", with a signed OIDC token")
         }
         let token = try TokenClaims(header: signed.header, payload: signed.payload)
+        let (settings, policies): (LoginSettings, ScopePolicies) = (settings, policies)
         let rules = settings.rules.filter { $0.issuer.url == token.issuer }
         guard !rules.isEmpty else {
             throw .denied("no login.rule has the token's issuer \(ClientIdentity.escaped(token.issuer)); add one")
@@ -216,4 +229,9 @@ package final class LoginService: NodeComponent {
             level: outcome == "succeeded" ? .notice : .warning, "audit",
             metadata: fields.merging(details) { $1 }.mapValues { .string($0) })
     }
+}
+
+extension PeerDialer {
+    /// The live peers that have the CA's key.
+    package var signers: [Member] { livePeers.filter { $0.metadata.capabilities.contains(.login) } }
 }

@@ -7,6 +7,7 @@ internal import HTTP
 package import HTTPServing
 internal import Interfaces
 internal import OCI
+internal import Synchronization
 internal import Tasks
 
 extension PeerService {
@@ -53,7 +54,8 @@ package final class SignInService: NodeComponent {
     private static let expiryInterval = Duration.seconds(60)
 
     private let logins: LoginService
-    private let provider: IdentityProvider?
+    /// It has the provider's discovery document, and is replaced when the settings change.
+    private let lastProvider: Mutex<IdentityProvider?> = Mutex(nil)
     private let pageURL: String?
     private let authorityPath: String?
     private let tokens: AccessTokenSigner
@@ -65,11 +67,19 @@ package final class SignInService: NodeComponent {
         maps: ReplicatedMaps
     ) throws {
         self.logins = logins
-        provider = IdentityProvider(logins.settings, keys: logins.keys)
+
         self.pageURL = pageURL
         self.authorityPath = authorityPath
         self.tokens = tokens
         map = try maps.open(SignInRecord.self, named: "sign-ins")
+    }
+
+    private var provider: IdentityProvider? {
+        let settings: LoginSettings = logins.settings
+        return lastProvider.withLock { provider in
+            if provider?.settings != settings { provider = IdentityProvider(settings, keys: logins.keys) }
+            return provider
+        }
     }
 
     private var now: Int { Int(UnixTime.seconds) }
@@ -172,13 +182,8 @@ package final class SignInService: NodeComponent {
     }
 
     private func offer() throws(LoginError) -> LoginOffer {
-        guard let authorityPath, let bundle = try? String(contentsOfFile: authorityPath, encoding: .utf8) else {
-            throw .unavailable("--tlscacert cannot be read")
-        }
-        // The file may have a key too.
-        let certificates = bundle.matches(of: /-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-----/)
-        return LoginOffer(
-            page: provider == nil ? nil : pageURL, authority: certificates.map { $0.output + "\n" }.joined(),
+        LoginOffer(
+            page: provider == nil ? nil : pageURL, authority: try LoginService.certificates(in: authorityPath),
             addresses: logins.settings.addresses)
     }
 

@@ -31,7 +31,7 @@ actor SavedImageHolders {
     private let fetcher: LayerFetcher
     private let disk: GarbageCollector
     /// The most bytes that this node holds; the default quota also counts the other members' disks.
-    private let bytesMax: Int64
+    private let bytesMax: @Sendable () -> Int64
     private let repairDelay: Duration
     private let logger: Logger
     /// When each holder that is not in service was first seen so.
@@ -41,7 +41,7 @@ actor SavedImageHolders {
 
     init(
         store: SavedImageStore, cluster: any ClusterMembership, blobs: ContentStore, fetcher: LayerFetcher,
-        disk: GarbageCollector, bytesMax: Int64, repairDelay: Duration, logger: Logger
+        disk: GarbageCollector, bytesMax: @escaping @Sendable () -> Int64, repairDelay: Duration, logger: Logger
     ) {
         self.store = store
         self.cluster = cluster
@@ -116,7 +116,7 @@ actor SavedImageHolders {
         let bytes = missing.reduce(0) { $0 + $1.size }
         guard
             missing.isEmpty
-                || store.table.bytes(with: image, heldBy: cluster.selfID, at: UnixTime.seconds) <= bytesMax
+                || store.table.bytes(with: image, heldBy: cluster.selfID, at: UnixTime.seconds) <= bytesMax()
         else { throw BuildError("its disk is too small for more saved images; set --saved-image-quota to allow them") }
         if !missing.isEmpty, await !disk.reclaimSpace(forReplicaOf: bytes) {
             throw BuildError("its disk is full, or --cache-max is too low")

@@ -38,11 +38,13 @@ package final class SavedImageService: NodeComponent {
     /// The interval at which such a list looks for the holders.
     private static let holderPollInterval: Duration = .milliseconds(50)
 
-    package let settings: SavedImageSettings
+    private let liveSettings: LiveSetting<SavedImageSettings>
+    package var settings: SavedImageSettings { liveSettings.current }
     /// The size to which this node's cache may grow.
     private let capacity: Int64
     private let cluster: any ClusterMembership
-    private let scopes: ScopePolicies
+    private let liveScopes: LiveSetting<ScopePolicies>
+    private var scopes: ScopePolicies { liveScopes.current }
     let store: SavedImageStore
     fileprivate let holders: SavedImageHolders
     private let invalidations: Invalidations
@@ -57,12 +59,13 @@ package final class SavedImageService: NodeComponent {
 
     /// Reads the index, and pins the blobs that this node holds.
     package init(
-        _ settings: SavedImageSettings, scopes: ScopePolicies, stores: NodeStores, cluster: any ClusterMembership,
+        _ settings: LiveSetting<SavedImageSettings>, scopes: LiveSetting<ScopePolicies>, stores: NodeStores,
+        cluster: any ClusterMembership,
         maps: ReplicatedMaps, fetcher: LayerFetcher, disk: GarbageCollector,
         invalidations: Invalidations, logger: Logger
     ) throws {
-        self.settings = settings
-        self.scopes = scopes
+        liveSettings = settings
+        liveScopes = scopes
         self.logger = logger
         self.invalidations = invalidations
         bucket = fetcher.bucket
@@ -74,7 +77,8 @@ package final class SavedImageService: NodeComponent {
         restartDeadline = Mutex(store.table.entries.isEmpty ? nil : .now + Self.restartTimeout)
         holders = SavedImageHolders(
             store: store, cluster: cluster, blobs: stores.blobs, fetcher: fetcher, disk: disk,
-            bytesMax: settings.quota == nil ? capacity / 2 : .max, repairDelay: settings.repairDelay, logger: logger)
+            bytesMax: { [capacity] in settings.current.quota == nil ? capacity / 2 : .max },
+            repairDelay: settings.current.repairDelay, logger: logger)
     }
 
     /// The most bytes of distinct blobs in the whole cluster.

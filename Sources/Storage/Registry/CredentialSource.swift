@@ -21,6 +21,9 @@ package protocol CredentialSource: Sendable {
     var acceptsNodeCredentials: Bool { get }
     /// The egress rules of the build's coordinator, which apply in addition to this node's rules for `scope`.
     var egress: [EgressRules] { get }
+
+    /// The cluster's settings of the build, which decide its mirrors and rules; nil for the current ones.
+    var settings: SettingsID? { get }
 }
 
 extension CredentialSource {
@@ -29,6 +32,7 @@ extension CredentialSource {
     package var scope: CacheScope { .root }
     package var acceptsNodeCredentials: Bool { true }
     package var egress: [EgressRules] { [] }
+    package var settings: SettingsID? { nil }
 
     /// Hashes the credentials, which suits a source that has them at hand.
     package func loginFingerprint(forHost host: String) async throws -> Digest? {
@@ -48,9 +52,13 @@ package struct AnonymousCredentials: CredentialSource {
 /// A source that withholds the node's credentials too, to find out whether something is public.
 package struct NoCredentials: CredentialSource {
     package let scope: CacheScope
+    package let settings: SettingsID?
     package let acceptsNodeCredentials = false
 
-    package init(scope: CacheScope) { self.scope = scope }
+    package init(scope: CacheScope, settings: SettingsID? = nil) {
+        self.scope = scope
+        self.settings = settings
+    }
     package func credentials(forHost host: String) async throws -> RegistryCredentials? { nil }
 }
 
@@ -94,6 +102,7 @@ package final class RecordingCredentials: CredentialSource {
     package var scope: CacheScope { base.scope }
     package var acceptsNodeCredentials: Bool { base.acceptsNodeCredentials }
     package var egress: [EgressRules] { base.egress }
+    package var settings: SettingsID? { base.settings }
 
     /// The hashes of all credentials that were returned; empty after anonymous access.
     package var credentialHashes: Set<CredentialsHash> { used.withLock(\.self) }

@@ -81,6 +81,7 @@ final class HTTPTransport: Sendable {
         let settings = endpoint.settings
         var secure = request
         secure.trust.isInsecure = settings.insecure
+        if let text = settings.authorityText { secure.trust.authorities += Array((text + "\n").utf8) }
         for path in settings.ca {
             do { secure.trust.authorities += Array((try TextFile.read(path, hasFreeText: true) + "\n").utf8) } catch {
                 throw RegistryError(.tls, subject: subject, host: endpoint.host, detail: "its ca file \(error)")

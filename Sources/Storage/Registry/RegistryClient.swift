@@ -23,8 +23,9 @@ package final class RegistryClient: Sendable {
     ///
     /// Registries, remote caches, downloads, Git and the recording proxy have no other source of limits. `brought` has
     /// the rules of the build's coordinator, to which this node adds its own.
-    package func limits(in scope: CacheScope, egress brought: [EgressRules]) -> HTTPLimits {
-        let rules = brought + egressRules(of: scope).filter { !brought.contains($0) }
+    package func limits(in scope: CacheScope, egress brought: [EgressRules], settings: SettingsID? = nil) -> HTTPLimits
+    {
+        let rules = brought + configuration.rules(scope, settings).egress.filter { !brought.contains($0) }
         var limits = configuration.limits
         for rule in rules where rule.hasLists { limits.egressLists.add(allow: rule.allow, deny: rule.deny) }
         if !rules.allowLoopback {
@@ -37,14 +38,16 @@ package final class RegistryClient: Sendable {
 
     /// Returns the limits of a build; without one, those of the root scope.
     @Sendable package func limits(for build: BuildIdentity?) -> HTTPLimits {
-        limits(in: build?.scope ?? .root, egress: build?.egress ?? [])
+        limits(in: build?.scope ?? .root, egress: build?.egress ?? [], settings: build?.settings)
     }
 
     /// Returns this node's egress rules for a scope.
-    package func egressRules(of scope: CacheScope) -> [EgressRules] { configuration.egressRules(scope) }
+    package func egressRules(of scope: CacheScope) -> [EgressRules] { configuration.rules(scope, nil).egress }
 
     /// Whether the builds of a scope may use the node's own credentials for registries and remote caches.
-    package func allowsNodeCredentials(in scope: CacheScope) -> Bool { configuration.allowsNodeCredentials(scope) }
+    package func allowsNodeCredentials(in scope: CacheScope, settings: SettingsID? = nil) -> Bool {
+        configuration.rules(scope, settings).allowsNodeCredentials
+    }
 
     /// Opens the repository of `reference` with a client's credentials.
     ///
@@ -55,10 +58,12 @@ package final class RegistryClient: Sendable {
         waiting: (@Sendable (_ text: String, _ isOver: Bool) -> Void)? = nil
     ) -> Repository {
         var configuration = configuration
-        configuration.limits = limits(in: credentials.scope, egress: credentials.egress)
+        let rules: RegistryConfiguration.Rules = configuration.rules(credentials.scope, credentials.settings)
+        configuration.hosts = rules.hosts ?? configuration.hosts
+        configuration.limits = limits(in: credentials.scope, egress: credentials.egress, settings: credentials.settings)
         let transport = HTTPTransport(
             client: client.with(configuration.limits, for: credentials.scope.path), waiting: waiting,
-            mayUseKeyPairs: credentials.acceptsNodeCredentials && allowsNodeCredentials(in: credentials.scope))
+            mayUseKeyPairs: credentials.acceptsNodeCredentials && rules.allowsNodeCredentials)
         if !usesMirrors { configuration.hosts[reference.host]?.mirrors = [] }
         if isInsecure {
             configuration.hosts[reference.host, default: RegistryHostConfiguration()].insecure = true

@@ -13,6 +13,8 @@ package struct RegistryHostConfiguration: Sendable, Hashable {
     package var mirrors: [String]
     /// Paths of PEM files with certificate authorities, in addition to the system's.
     package var ca: [String]
+    /// Like `ca`, as the text of the certificates.
+    package var authorityText: String?
     /// The client certificates for a registry that requests one.
     package var keyPairs: [KeyPair]
     /// Directories in the layout of Docker's `certs.d`: authorities in `*.crt`, key pairs in `*.cert` and `*.key`.
@@ -42,14 +44,31 @@ package struct RegistryHostConfiguration: Sendable, Hashable {
 
 /// The settings of all registry hosts, and the limits of every request.
 package struct RegistryConfiguration: Sendable {
+    /// What the cluster's settings say about the builds of one scope.
+    package struct Rules: Sendable {
+        /// Nil leaves the `hosts` of the configuration.
+        package var hosts: [String: RegistryHostConfiguration]?
+        /// Whether they may use the node's own credentials, such as the client certificates in `hosts`.
+        package var allowsNodeCredentials: Bool
+        package var egress: [EgressRules]
+
+        package init(
+            hosts: [String: RegistryHostConfiguration]? = nil, allowsNodeCredentials: Bool, egress: [EgressRules] = []
+        ) {
+            self.hosts = hosts
+            self.allowsNodeCredentials = allowsNodeCredentials
+            self.egress = egress
+        }
+    }
+
     /// The settings by host as it appears in references, such as `docker.io` or `registry.local:5000`.
     package var hosts: [String: RegistryHostConfiguration]
     /// Timeouts and retries.
     package var limits: HTTPLimits
-    /// Whether the builds of a scope may use the node's own credentials, such as the client certificates in `hosts`.
-    package var allowsNodeCredentials: @Sendable (CacheScope) -> Bool = { $0.isRoot }
-    /// Returns the node's egress rules for a scope.
-    package var egressRules: @Sendable (CacheScope) -> [EgressRules] = { _ in [] }
+    /// Returns the rules for a scope, under a build's settings or the current ones.
+    package var rules: @Sendable (CacheScope, SettingsID?) -> Rules = { scope, _ in
+        Rules(allowsNodeCredentials: scope.isRoot)
+    }
     /// The ports that builds in a scope must not reach.
     package var memberPorts: MemberPorts?
 

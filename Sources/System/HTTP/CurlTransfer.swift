@@ -240,9 +240,10 @@ final class CurlTransfer {
             set(CURLOPT_SSL_VERIFYPEER, 0)
             set(CURLOPT_SSL_VERIFYHOST, 0)
         }
-        let file: String? = trust.authorities.isEmpty ? environment.authorities.path : nil
+        let usesSystem: Bool = !trust.excludesSystemAuthorities
+        let file: String? = trust.authorities.isEmpty && usesSystem ? environment.authorities.path : nil
         setCertificates(
-            CURLOPT_CAINFO_BLOB, file == nil ? environment.authorities.pem + trust.authorities : [],
+            CURLOPT_CAINFO_BLOB, file == nil ? (usesSystem ? environment.authorities.pem : []) + trust.authorities : [],
             replacing: [CURLOPT_CAINFO, CURLOPT_CAPATH])
         if let file { set(CURLOPT_CAINFO, file) }
         if let certificate = trust.certificate { set(CURLOPT_SSLCERT, certificate) }

@@ -83,6 +83,8 @@ package struct HTTPTrust: Sendable, Hashable {
     package var isInsecure = false
     /// Certificate authorities in PEM form, in addition to the system's.
     package var authorities: [UInt8] = []
+    /// Whether `authorities` are the only ones.
+    package var excludesSystemAuthorities: Bool = false
     /// Paths of the PEM files of a client certificate and its key.
     package var certificate: String?
     package var key: String?

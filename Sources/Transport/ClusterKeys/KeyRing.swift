@@ -158,6 +158,18 @@ package struct KeyRing<Key: RingKey>: Sendable {
         expire(at: now)
     }
 
+    /// Returns a ring that has only the keys and the map key of `fresh`, and remembers the others as removed.
+    ///
+    /// Their generations are dropped, because a removed node may have raised one to the maximum.
+    package func replaced(by fresh: KeyRing) -> KeyRing {
+        let known: [KeyFingerprint] =
+            installed.map(\.fingerprint).filter { !isRemoved($0) } + removed.map(\.fingerprint)
+        let old: [KeyRank] = known.filter { fresh.index(of: $0) == nil }.prefix(Self.removedMax).map {
+            KeyRank(fingerprint: $0, generation: 0)
+        }
+        return KeyRing(entries: fresh.entries, removed: old, mapKey: fresh.mapKey)
+    }
+
     /// If there are too many, those of the newer removal stay.
     private mutating func addFormerMembers(_ members: [PeerID]) {
         let earlier = formerMembers.subtracting(members).sorted()

@@ -19,6 +19,8 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         /// The interval between checks otherwise.
         package var sweepInterval = Duration.seconds(2)
         package var concurrentExchangesMax = 8
+        /// The time after a replacement of the ring for which links to members with the old ring may stay open.
+        package var replacementTimeout: Duration = .seconds(30)
         /// The number of dead members that one sweep dials.
         package var deadPeersPerSweep = 4
 
@@ -69,6 +71,8 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         /// `wasReached` means that the peer accepted the connection but refused the key.
         case exchangeFailed(number: UInt64, wasReached: Bool)
         case ordered(token: UInt64, KeyCommand<Key>)
+        /// A node was removed: the only key of this ring replaces all others, without a grace period.
+        case replaced(by: KeyRing<Key>)
         /// The ring of the last `.adopt` could not be persisted.
         case notPersisted
     }
@@ -90,6 +94,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
 
     package enum Cause: Sendable, Hashable {
         case gracePeriodEnded
+        case replaced
         case ordered(KeyStep)
         /// A peer's ring was newer.
         ///
@@ -131,6 +136,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
     var numbers: UInt64 = 0
     var sweepAt = MonotonicInstant.zero
     var lastDeadPeerDialed: PeerID?
+    private var replacementEnd: MonotonicInstant = .zero
     /// The time of the last exchange that a key mismatch triggered, by peer.
     ///
     /// Its capacity is above the size of any cluster.
@@ -158,12 +164,19 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         case .timer(let peers): timer(peers, moment)
         case .membersKnown(let known): members = known
         case .keyMismatch(let peer, let address): requestRing(peer, at: address, moment.now)
+        // A ring from before the replacement may have a key that the removed node has installed, and must not get the new one.
+        case .exchangeRequested(_, let theirs) where moment.now < replacementEnd && theirs.mapKey != ring.mapKey: break
         case .exchangeRequested(let token, let theirs):
             learn(theirs, from: nil, moment)
             effects.append(.answer(token: token, ring))
         case .exchangeAnswered(let number, let theirs): answered(number, theirs, moment)
         case .exchangeFailed(let number, let wasReached): failed(number, wasReached: wasReached)
         case .ordered(let token, let order): begin(order, token, moment)
+        case .replaced(let fresh):
+            exchanges = [:]
+            replacementEnd = moment.now + settings.replacementTimeout
+            finish(.overruled(by: fresh.entries[0].fingerprint))
+            adopt(ring.replaced(by: fresh), .replaced)
         case .notPersisted:
             // The shell reports a failed write at once, so `persisted` is still the previous ring.
             ring = persisted

@@ -29,6 +29,10 @@ package struct KeyRingFile: Sendable {
     /// merge two clusters if the node moves from one to the other.
     package static func open(_ path: String, keyFile: ClusterKeyRing, now: UInt64) throws -> KeyRingFile {
         var file = try read(path, keyFile: keyFile) ?? KeyRingFile(path: path, ring: keyFile)
+        // After many rotations, the ring has forgotten the keys of a file that nobody has changed.
+        guard file.fileKeys != keyFile.keys.map(\.fingerprint) || file.ring.knows(anyOf: keyFile.keys) else {
+            return file
+        }
         if !file.ring.knows(anyOf: keyFile.keys) { file = try file.replaced(by: keyFile) }
         do throws(KeyRingError) {
             try file.ring.apply(keyFile: keyFile.keys, before: file.fileKeys, now: now)
@@ -38,6 +42,14 @@ package struct KeyRingFile: Sendable {
         file.fileKeys = keyFile.keys.map(\.fingerprint)
         try file.save()
         return file
+    }
+
+    /// Reads the ring of a node without a key file; nil if there is none.
+    package static func read(_ path: String) throws -> KeyRingFile? { try read(path, keyFile: nil) }
+
+    /// Stores the ring that a machine has got from its cluster, in place of any other.
+    package static func create(_ path: String, ring: ClusterKeyRing) throws {
+        try KeyRingFile(path: path, ring: ring).save()
     }
 
     /// Sets this ring aside, because the key file may be the wrong one, and a rotated key may be in no other file.
@@ -67,13 +79,13 @@ package struct KeyRingFile: Sendable {
         return writer.bytes + ring.encoded()
     }
 
-    private static func read(_ path: String, keyFile: ClusterKeyRing) throws -> KeyRingFile? {
+    private static func read(_ path: String, keyFile: ClusterKeyRing?) throws -> KeyRingFile? {
         guard SecretFile.exists(path) else { return nil }
         let bytes = try SecretFile.read(path, bytesMax: bytesMax)
         do {
             guard bytes.starts(with: magic) else {
                 let ring = try ClusterKeyRing(decoding: bytes)
-                return KeyRingFile(path: path, ring: ring, fileKeys: ring.keysReplaced(by: keyFile.keys))
+                return KeyRingFile(path: path, ring: ring, fileKeys: ring.keysReplaced(by: keyFile?.keys ?? []))
             }
             var reader = ByteReader(bytes, from: magic.count)
             let fileKeys = try reader.readWords(countMax: ClusterKeyRing.keysMax)

@@ -50,6 +50,8 @@ package actor PeerLinks {
     var isWaitingForAllowance = false
     /// The last link that sent before the rate limit was reached.
     var lastLimited: UInt64 = 0
+    /// The nodes that were removed from the cluster.
+    var refusedPeers: Set<PeerID> = []
     var table = LinkTable()
     var streams: [UInt64: StreamEntry] = [:]
     var probes: [UInt64: TCPProbe] = [:]
@@ -207,12 +209,29 @@ extension PeerLinks {
     /// Established links have their own session keys, and stay open until `closeLinksOfRemovedKeys`. But a ring with
     /// new keys must not reach a peer that it does not admit: a node that was down during a rotation may have accepted
     /// a stranger with the old key before it learned of that.
-    package func replaceKeys(_ ring: ClusterKeyRing) throws {
+    ///
+    /// The links to the `retained` peers, which get the new keys at the same time, stay open nevertheless.
+    package func replaceKeys(_ ring: ClusterKeyRing, retained: Set<PeerID> = []) throws {
         try datagramCipher.replaceKeys(ring)
         let known = Set(configuration.keys.entries.map(\.fingerprint))
         configuration.keys = ring
         guard ring.installed.contains(where: { !known.contains($0.fingerprint) }) else { return }
-        for link in table.all where hasOnlyRemovedKey(link) { close(link, "its cluster key was removed") }
+        for link in table.all where hasOnlyRemovedKey(link) {
+            link.awaitsProof = link.peer.map(retained.contains) ?? false
+            if !link.awaitsProof { close(link, "its cluster key was removed") }
+        }
+    }
+
+    /// Whether a peer has a link, and none that was only retained by `replaceKeys`.
+    package func hasProvenKey(_ peer: PeerID) -> Bool {
+        let links: [Link] = table.all.filter { $0.peer == peer }
+        return !links.isEmpty && !links.contains(where: \.awaitsProof)
+    }
+
+    /// Closes the links of these nodes, and accepts neither links nor datagrams of them, whichever key they have.
+    package func refuse(_ peers: Set<PeerID>) {
+        refusedPeers = peers
+        for link in table.all where link.peer.map(peers.contains) ?? false { close(link, "its node was removed") }
     }
 
     /// Forgets the key recorded for `address`, because that peer now has this node's ring.

@@ -7,12 +7,13 @@ enum InstallSandbox {
         unset PEERBUILD_CONFIG
         { echo 127.0.0.1 localhost; for n in 1 2 3; do echo 10.9.0.$n build-$n; done; } >hosts
         touch nodes peerbuild_0_amd64.deb
+        printf '[registry."docker.io"]\nmirrors = ["build-1:5000"]\n[registry."build-1:5000"]\nhttp = true\n' >mirror.toml
         script() { cat >"bin/$1"; chmod +x "bin/$1"; }
         script boot <<'END'
         #!/bin/sh -e
         hostname build-$1
         mount -t tmpfs tmpfs /run
-        mkdir /run/etc /run/work /run/home
+        mkdir -p /run/etc /run/work /run/home /run/systemd/system
         cp ~/hosts /run/etc
         mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/etc,workdir=/run/work /etc
         rm -rf /etc/peerbuild
@@ -26,21 +27,22 @@ enum InstallSandbox {
         script apt <<'END'
         #!/bin/sh
         mkdir -p /etc/peerbuild
-        cp -n "$REPOSITORY/packaging/peerbuild.toml" /etc/peerbuild || true
+        { echo "root = '$HOME/$(hostname)'"; cat "$REPOSITORY/packaging/peerbuild.toml" ~/mirror.toml; } >/etc/peerbuild/peerbuild.toml
         END
         # As in systemd, `enable --now` leaves a running node alone.
         script systemctl <<'END'
         #!/bin/bash -e
         name=$(hostname) running=$(cat /run/node.pid 2>/dev/null || true)
         case $* in
-            'enable peerbuild') exit ;;
+            'cat peerbuild.service') exit ;;
             'enable --now peerbuild') [ -z "$running" ] || exit 0 ;;
-            'restart peerbuild') [ -z "$running" ] || kill $running ;;
+            'stop peerbuild.socket peerbuild.service') [ -z "$running" ] || kill $running ;;
             *) exit 1 ;;
         esac
         while [ -n "$running" ] && grep -qs '^State:.[^Z]' /proc/$running/status; do sleep 0.1; done
-        cat /etc/peerbuild/peerbuild.toml ~/mirror.toml >/run/node.toml
-        peerbuild node --config /run/node.toml --root ~/$name --drain-timeout 0 >~/$name.log 2>&1 &
+        rm -f /run/node.pid
+        [ $1 = enable ] || exit 0
+        peerbuild node --drain-timeout 0 >~/$name.log 2>&1 &
         echo $! | tee /run/node.pid >>~/nodes
         until peerbuild status --context default >/dev/null 2>&1; do kill -0 $! || { cat ~/$name.log; exit 1; }; sleep 0.1; done
         END
@@ -52,7 +54,7 @@ enum InstallSandbox {
         script scp <<'END'
         #!/bin/bash
         host=${!#}
-        cp -rp "${@:2:$#-2}" "/proc/$(cat ~/"${host%:}".pid)/root/run/home"
+        cp -rp "${@:1:$#-1}" "/proc/$(cat ~/"${host%:}".pid)/root/run/home"
         END
         stop() {
             [ $? = 0 ] || tail -n 20 ~/build-?.log || true
@@ -82,10 +84,10 @@ enum InstallSandbox {
         peerbuild history ls | grep -m 1 hello | grep -w admin
         for attempt in $(seq 300); do [ "$(peerbuild status | grep -cw alive)" != 3 ] || break; sleep 0.1; done
         [ "$(peerbuild status | grep -cw alive)" = 3 ]
-        for n in 1 2 3; do peerbuild dashboard -H tcp://build-$n:1234 2>/dev/null | grep '^https://build-1:7980/#'; done
+        for n in 1 2 3; do peerbuild dashboard -H tcp://build-$n:1234 2>/dev/null | grep '^https://10.9.0.[123]:7980/#'; done
         mkdir app
         printf 'FROM scratch\nCOPY Dockerfile /\n' >app/Dockerfile
-        peerbuild build -H tcp://build-3:1234 app 2>&1 | grep -F '[live] https://build-1:7980/#'
+        peerbuild build -H tcp://build-3:1234 app 2>&1 | grep -F '[live] https://10.9.0.'
         kill -KILL $(cat nodes) 2>/dev/null || true
         while peerbuild status >/dev/null 2>&1; do sleep 0.1; done
         (peerbuild build app 2>&1 || true) | grep 'no node reachable.*the context build-1'

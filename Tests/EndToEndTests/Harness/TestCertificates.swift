@@ -29,7 +29,7 @@ struct TestCertificates: Sendable {
         ]
     }
 
-    private func flags(of role: String) -> [String] {
+    func flags(of role: String) -> [String] {
         let files = "\(directory)/\(role)/"
         return ["--tlscacert", files + "ca.crt", "--tlscert", files + "tls.crt", "--tlskey", files + "tls.key"]
     }

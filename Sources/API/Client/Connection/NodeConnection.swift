@@ -23,6 +23,7 @@ package struct NodeConnection: Sendable {
     package var control: Moby_Buildkit_V1_Control.Client<Transport> { .init(wrapping: client) }
     package var bridge: Moby_Buildkit_V1_Frontend_LLBBridge.Client<Transport> { .init(wrapping: client) }
     package var cluster: Peerbuild_V1_Cluster.Client<Transport> { .init(wrapping: client) }
+    package var administration: Peerbuild_V1_Administration.Client<Transport> { .init(wrapping: client) }
     package var builds: Peerbuild_V1_Builds.Client<Transport> { .init(wrapping: client) }
     package var images: Peerbuild_V1_Images.Client<Transport> { .init(wrapping: client) }
 

@@ -28,6 +28,11 @@ package final class FailoverProxy: Sendable {
         self.log = log
     }
 
+    /// Replaces the addresses; those that stay keep their order, so that the proxy keeps its node.
+    package func use(_ current: [APIAddress]) {
+        addresses.withLock { known in known = known.filter(current.contains) + current.filter { !known.contains($0) } }
+    }
+
     /// Whether no client is connected.
     package var isIdle: Bool { clients.withLock(\.isEmpty) }
 

@@ -52,6 +52,16 @@ package final class ClientProgram: Sendable {
 
     deinit { kill() }
 
+    /// Runs a program that prints little, and returns its exit code and, if it has failed, all that it has printed.
+    package static func run(_ command: [String], timeout: Duration) throws -> (status: Int32, output: String) {
+        let pipe: Pipe = Pipe()
+        let status: Int32 = try ClientProgram(command, timeout: timeout, log: pipe.fileHandleForWriting).wait()
+        try? pipe.fileHandleForWriting.close()
+        guard status != 0 else { return (0, "") }
+        let output: String = String(decoding: pipe.fileHandleForReading.availableData, as: UTF8.self)
+        return (status, output.trimmingCharacters(in: .whitespacesAndNewlines))
+    }
+
     /// Sends SIGKILL to the program and its process group, unless it has exited.
     package func kill() {
         guard exitCode == nil else { return }

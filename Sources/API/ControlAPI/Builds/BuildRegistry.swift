@@ -23,7 +23,7 @@ package final class BuildRegistry: Sendable {
     /// The most cancelled references to remember; their clients may still fail over to this node.
     private static let cancelledMax = 256
 
-    private let scopes: ScopePolicies
+    private let scopes: LiveSetting<ScopePolicies>
     private let cancelled = Mutex<[(reference: String, scope: CacheScope, tenant: String, reason: String)]>([])
     private let builds = AwaitableRegistry<ActiveBuild>()
     /// The same builds by reference and session, which distinguishes the attempts of a client that reconnects.
@@ -32,7 +32,7 @@ package final class BuildRegistry: Sendable {
     private let retirements: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>
     private let retired: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>.Continuation
 
-    package init(scopes: ScopePolicies = ScopePolicies()) {
+    package init(scopes: LiveSetting<ScopePolicies> = LiveSetting(ScopePolicies())) {
         self.scopes = scopes
         (retirements, retired) = AsyncStream.makeStream()
     }
@@ -62,7 +62,7 @@ package final class BuildRegistry: Sendable {
     private func recordCancelled(_ reference: String, in scope: CacheScope, reason: String) {
         // No build has such a reference.
         guard reference.utf8.count <= HistoryEntry.referenceBytesMax else { return }
-        let tenant = scopes.account(of: scope).tenant
+        let tenant = scopes.current.account(of: scope).tenant
         cancelled.withLock { list in
             list.removeAll { $0.reference == reference && $0.scope == scope }
             list.append((reference, scope, tenant, reason))

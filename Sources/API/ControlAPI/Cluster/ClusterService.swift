@@ -177,8 +177,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     }
 
     /// Runs `body` and reports its errors with `code`; cancellations and `RPCError`s pass unchanged.
-    private static func failing<Value>(with code: RPCError.Code, _ body: () async throws -> Value) async throws -> Value
-    {
+    static func failing<Value>(with code: RPCError.Code, _ body: () async throws -> Value) async throws -> Value {
         do { return try await body() } catch let error where !(error is RPCError || error is CancellationError) {
             throw RPCError(code: code, message: "\(error)")
         }

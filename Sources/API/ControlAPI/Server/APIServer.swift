@@ -49,12 +49,13 @@ package final class APIServer: Sendable {
     /// `screening` returns why a client is refused on a loopback port that asks for no certificate.
     package init(
         addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
-        tls: APITLS?, screening: (@Sendable (_ socket: Int32) -> String?)? = nil, roles: RoleMapping = RoleMapping(),
+        tls: APITLS?, screening: (@Sendable (_ socket: Int32) -> String?)? = nil,
+        roles: LiveSetting<RoleMapping> = LiveSetting(RoleMapping()),
         backend: any BuildBackend,
         history: any BuildHistory, cluster: any ClusterView, builds: BuildRegistry = BuildRegistry(),
         running: (any ClusterBuilds)? = nil,
         live: (any DashboardStream)? = nil, images: (any SavedImageBackend)? = nil,
-        gate: AdmissionGate = AdmissionGate(),
+        administration: (any ClusterAdministration)? = nil, gate: AdmissionGate = AdmissionGate(),
         telemetry: APITelemetry = APITelemetry(),
         isJoining: @escaping @Sendable () -> Bool = { false }, logger: Logger
     ) throws(APIServerError) {
@@ -63,7 +64,7 @@ package final class APIServer: Sendable {
         let handshakes = HandshakeLog(logger: logger, authorizer: authorizer)
         let shares = backend.shares
         let accounts: HTTP2ServerTransport.Accounts = { certificate in
-            let client = certificate.map { roles.identity(of: $0) } ?? .unauthenticatedAdmin
+            let client = certificate.map { roles.current.identity(of: $0) } ?? .unauthenticatedAdmin
             return (
                 shares.account(of: client.scope, client: client.verifiedName),
                 shares.share(of: .requestBytes, for: client)
@@ -102,6 +103,7 @@ package final class APIServer: Sendable {
                 history: history, local: builds, cluster: running, nodes: cluster, live: live, gate: gate,
                 shutdown: shutdown,
                 backend: backend, authorizer: authorizer, images: images?.index),
+            AdministrationService(administration: administration, authorizer: authorizer),
             ImagesService(images: images, sessions: sessions, shutdown: shutdown, authorizer: authorizer),
         ]
         if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }

@@ -10,17 +10,18 @@ internal import Synchronization
 
 /// Enforces `AccessRules` for gRPC calls and HTTP requests, and writes the audit log.
 struct ClientAuthorizer: Sendable {
-    let roles: RoleMapping
+    private let liveRoles: LiveSetting<RoleMapping>
+    var roles: RoleMapping { liveRoles.current }
     /// Knows the revoked identities.
     let cluster: any ClusterView
     /// The node's name, or empty.
     private let node: String
     private var logger: Logger
 
-    init(roles: RoleMapping, cluster: any ClusterView, node: String, logger: Logger) {
+    init(roles: LiveSetting<RoleMapping>, cluster: any ClusterView, node: String, logger: Logger) {
         self.cluster = cluster
         self.node = node
-        self.roles = roles
+        liveRoles = roles
         self.logger = logger
         // Audit records are written at every log level.
         self.logger.logLevel = .notice
@@ -77,7 +78,7 @@ struct ClientAuthorizer: Sendable {
     /// Writes an audit record with the method, the client and the address of a call.
     func audit(_ outcome: String, in context: ServerContext, target: String) throws {
         let client: ClientIdentity = try context.client
-        audit(outcome, context.descriptor.fullyQualifiedMethod, by: client, from: context.remotePeer, target: target)
+        audit(outcome, context.descriptor.fullyQualifiedMethod, by: client, from: context.callerName, target: target)
     }
 }
 
@@ -96,10 +97,7 @@ struct AuthorizationInterceptor: ServerInterceptor {
             StreamingServerResponse<Output>
     ) async throws -> StreamingServerResponse<Output> {
         var connection = context.transportSpecific as? CallerConnection
-        let certified = connection?.certificate.map { authorizer.roles.identity(of: $0) }
-        let identity: ClientIdentity = requiresCertificate ? certified ?? .anonymous : .unauthenticatedAdmin
-        // For a Unix socket, the caller is a user and a process.
-        let address = (context.remotePeer == "unix" ? connection?.caller : nil) ?? context.remotePeer
+        let address: String = context.callerName
         let method = context.descriptor.fullyQualifiedMethod
         // The health service reports itself that the node is joining.
         if requiresCertificate, context.descriptor.service.fullyQualifiedService != "grpc.health.v1.Health",
@@ -110,6 +108,9 @@ struct AuthorizationInterceptor: ServerInterceptor {
         if AccessRules.usingResults.contains(method), let refusal = await authorizer.cluster.waitAfterRestart() {
             throw RPCError(code: .unavailable, message: refusal)
         }
+        // After the waits above, in which a starting node gets the roles in the cluster's settings.
+        let certified = connection?.certificate.map { authorizer.roles.identity(of: $0) }
+        let identity: ClientIdentity = requiresCertificate ? certified ?? .anonymous : .unauthenticatedAdmin
         var (request, role) = (request, AccessRules.role(forMethod: method))
         var target: String?
         if Input.self == HistoryUpdate.self, identity.role >= AccessRules.finalizeHistory {
@@ -203,13 +204,13 @@ extension ServerContext {
         }
     }
 
-    /// Whether the client has connected from another machine, given a peer such as `unix` or `ipv4:127.0.0.1:50000`.
-    var isRemote: Bool {
-        guard let first = remotePeer.firstIndex(of: ":"), let last = remotePeer.lastIndex(of: ":"), first < last
-        else { return false }
-        let host = String(remotePeer[first..<last].dropFirst()).filter { $0 != "[" && $0 != "]" }
-        return !PeerAddress(host: host, port: 0).isLoopback
+    /// The client's address; for a Unix socket, its user and process.
+    var callerName: String {
+        (remotePeer == "unix" ? (transportSpecific as? CallerConnection)?.caller : nil) ?? remotePeer
     }
+
+    /// Whether the client has connected from another machine, given a peer such as `unix` or `ipv4:127.0.0.1:50000`.
+    var isRemote: Bool { PeerAddress(peerName: remotePeer).map { !$0.isLoopback } ?? false }
 
     /// The builds that `client` may see.
     var viewer: BuildViewer {

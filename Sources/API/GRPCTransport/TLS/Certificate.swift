@@ -24,6 +24,21 @@ final class Certificate {
         return Array(AnyIterator { Certificate(owning: PEM_read_bio_X509(file, nil, nil, nil)) })
     }
 
+    static func first(inPEM text: String) -> Certificate? {
+        Array(text.utf8).withUnsafeBytes { bytes in
+            guard let buffer = BIO_new_mem_buf(bytes.baseAddress, Int32(clamping: bytes.count)) else { return nil }
+            defer { BIO_free(buffer) }
+            // The callback keeps OpenSSL from asking for a passphrase.
+            return Certificate(owning: PEM_read_bio_X509(buffer, nil, { _, _, _, _ in 0 }, nil))
+        }
+    }
+
+    /// The Unix time at which it becomes valid.
+    var start: Int {
+        var time: tm = tm()
+        return ASN1_TIME_to_tm(X509_get0_notBefore(pointer), &time) == 1 ? timegm(&time) : 0
+    }
+
     /// The Unix time at which it expires.
     var expiry: Int { Self.expiry(of: pointer) ?? 0 }
 

@@ -27,8 +27,6 @@ package struct CertificateAuthority {
 
     private static let publicKeyBytesMax = 2_048
     private static let lifetimeSeconds = 3_650 * 86_400
-    /// Certificates are backdated, so that a node whose clock is behind accepts them.
-    private static let clockSkewSeconds = 300
 
     private let certificate: Certificate
     private let key: Key
@@ -87,6 +85,17 @@ package struct CertificateAuthority {
 
     /// Issues a certificate for a client's own key; see `CertificateSigner`.
     package func sign(_ client: ClientIdentity, publicKey: [UInt8], seconds: Int) throws(LoginError) -> String {
+        let key: Key = try Self.key(inDER: publicKey)
+        do throws(TLSError) {
+            let names = "URI:" + ClientCertificate.uri(role: client.role, scope: client.scope)
+            let leaf = try certify(key, name: client.name, usage: "clientAuth", names: names, seconds: seconds)
+            return try Self.pem { PEM_write_bio_X509($0, leaf.pointer) }
+        } catch {
+            throw .unavailable(error.reason)
+        }
+    }
+
+    private static func key(inDER publicKey: [UInt8]) throws(LoginError) -> Key {
         defer { ERR_clear_error() }
         let parsed = publicKey.withUnsafeBufferPointer { buffer in
             var start = buffer.baseAddress
@@ -97,13 +106,42 @@ package struct CertificateAuthority {
                 "the header Public-Key must be a P-256 key, or an RSA key of at least 2048 bits, as printed by "
                     + "`openssl pkey -in key.pem -pubout -outform DER | openssl base64 -A`")
         }
+        return key
+    }
+
+    /// Issues the certificate of one node for its own key; see `NodeCertificateIssuer`.
+    package func sign(node: PeerID, hosts: [String], publicKey: [UInt8], seconds: Int) throws(LoginError) -> String {
+        try sign(node: node, hosts: hosts, key: Self.key(inDER: publicKey), seconds: seconds)
+    }
+
+    /// Issues a node's certificate again; see `NodeCertificateIssuer`.
+    package func renew(_ text: String, of node: PeerID, seconds: Int) throws(LoginError) -> String {
+        defer { ERR_clear_error() }
+        guard let previous = Certificate.first(inPEM: text), X509_verify(previous.pointer, key.pointer) == 1,
+            previous.fields[.uri] == [Self.uri(of: node)], let own = Key(owning: X509_get_pubkey(previous.pointer))
+        else {
+            throw .denied("its CA has not issued that certificate to this node; run `peerbuild join` with a new token")
+        }
+        return try sign(
+            node: node, hosts: previous.fields[.dns, default: []] + previous.addresses, key: own, seconds: seconds)
+    }
+
+    private static func uri(of node: PeerID) -> String { "peerbuild:node?id=\(node)" }
+
+    private func sign(node: PeerID, hosts: [String], key: Key, seconds: Int) throws(LoginError) -> String {
         do throws(TLSError) {
-            let names = "URI:" + ClientCertificate.uri(role: client.role, scope: client.scope)
-            let leaf = try certify(key, name: client.name, usage: "clientAuth", names: names, seconds: seconds)
+            let names: [String] = try Self.alternativeNames(of: hosts) + ["URI:" + Self.uri(of: node)]
+            let leaf: Certificate = try certify(
+                key, name: "peerbuild-node", usage: "serverAuth", names: names.joined(separator: ","), seconds: seconds)
             return try Self.pem { PEM_write_bio_X509($0, leaf.pointer) }
         } catch {
             throw .unavailable(error.reason)
         }
+    }
+
+    /// Returns the lifetimes of the certificates in a PEM file.
+    package static func lifetimes(in path: String) -> [CertificateLifetime] {
+        Certificate.all(in: path).map { CertificateLifetime(start: $0.start, end: $0.expiry) }
     }
 
     /// Returns the common name, and the DNS names and then the IP addresses, of the certificate in a PEM file.
@@ -122,18 +160,13 @@ package struct CertificateAuthority {
 
     /// Issues a certificate for DNS names and IP addresses, which no client can authenticate with.
     package func issueServer(hosts: [String], seconds: Int) throws(TLSError) -> Issued {
-        var names: [String] = []
-        for host in hosts {
-            let isAddress = IPAddress(host) != nil
-            let labels = host.dropFirst(host.hasPrefix("*.") ? 2 : 0)
-                .split(separator: ".", omittingEmptySubsequences: false)
-            let isName = labels.allSatisfy { !$0.isEmpty && $0.isAlphanumeric(or: "-_") }
-            guard isAddress || isName else {
-                throw TLSError(reason: "\"\(host)\" is not a DNS name or an IP address; omit any scheme and port")
-            }
-            names.append((isAddress ? "IP:" : "DNS:") + host)
-        }
+        let names: [String] = try Self.alternativeNames(of: hosts)
         return try issue("peerbuild-node", usage: "serverAuth", names: names.joined(separator: ","), seconds: seconds)
+    }
+
+    private static func alternativeNames(of hosts: [String]) throws(TLSError) -> [String] {
+        if let problem = hosts.lazy.compactMap(CertificateHost.problem).first { throw TLSError(reason: problem) }
+        return hosts.map { (IPAddress($0) == nil ? "DNS:" : "IP:") + $0 }
     }
 
     /// Issues a client certificate with an embedded role.
@@ -188,7 +221,7 @@ package struct CertificateAuthority {
         guard X509_set_version(subject, Int(X509_VERSION_3)) == 1, X509_set_pubkey(subject, key.pointer) == 1,
             BN_rand(serial, 127, BN_RAND_TOP_ONE, BN_RAND_BOTTOM_ANY) == 1,
             BN_to_ASN1_INTEGER(serial, X509_get_serialNumber(subject)) != nil,
-            X509_gmtime_adj(X509_getm_notBefore(subject), -clockSkewSeconds) != nil,
+            X509_gmtime_adj(X509_getm_notBefore(subject), -CertificateLifetime.clockSkewSeconds) != nil,
             X509_gmtime_adj(X509_getm_notAfter(subject), seconds) != nil,
             X509_NAME_add_entry_by_txt(X509_get_subject_name(subject), "CN", V_ASN1_UTF8STRING, name, -1, -1, 0) == 1,
             X509_set_issuer_name(subject, X509_get_subject_name(signer)) == 1

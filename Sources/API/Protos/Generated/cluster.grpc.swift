@@ -12,6 +12,7 @@
 
 package import GRPCCore
 internal import GRPCProtobuf
+package import Interfaces
 
 // MARK: - peerbuild.v1.Cluster
 
@@ -2689,6 +2690,1546 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
             metadata: metadata
         )
         return try await self.prune(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+}
+
+// MARK: - peerbuild.v1.Administration
+
+/// Namespace containing generated types for the "peerbuild.v1.Administration" service.
+@available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
+package enum Peerbuild_V1_Administration: Sendable {
+    /// Service descriptor for the "peerbuild.v1.Administration" service.
+    package static let descriptor = GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Administration")
+    /// Namespace for method metadata.
+    package enum Method: Sendable {
+        /// Namespace for "ListSettings" metadata.
+        package enum ListSettings: Sendable {
+            /// Request type for "ListSettings".
+            package typealias Input = Interfaces.Peerbuild_V1_ListSettingsRequest
+            /// Response type for "ListSettings".
+            package typealias Output = Interfaces.Peerbuild_V1_ListSettingsResponse
+            /// Descriptor for "ListSettings".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Administration"),
+                method: "ListSettings",
+                type: .unary
+            )
+        }
+        /// Namespace for "ApplySettings" metadata.
+        package enum ApplySettings: Sendable {
+            /// Request type for "ApplySettings".
+            package typealias Input = Interfaces.Peerbuild_V1_ApplySettingsRequest
+            /// Response type for "ApplySettings".
+            package typealias Output = Interfaces.Peerbuild_V1_ApplySettingsResponse
+            /// Descriptor for "ApplySettings".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Administration"),
+                method: "ApplySettings",
+                type: .unary
+            )
+        }
+        /// Namespace for "CreateJoinToken" metadata.
+        package enum CreateJoinToken: Sendable {
+            /// Request type for "CreateJoinToken".
+            package typealias Input = Interfaces.Peerbuild_V1_CreateJoinTokenRequest
+            /// Response type for "CreateJoinToken".
+            package typealias Output = Interfaces.Peerbuild_V1_CreateJoinTokenResponse
+            /// Descriptor for "CreateJoinToken".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Administration"),
+                method: "CreateJoinToken",
+                type: .unary
+            )
+        }
+        /// Namespace for "ListJoinTokens" metadata.
+        package enum ListJoinTokens: Sendable {
+            /// Request type for "ListJoinTokens".
+            package typealias Input = Interfaces.Peerbuild_V1_ListJoinTokensRequest
+            /// Response type for "ListJoinTokens".
+            package typealias Output = Interfaces.Peerbuild_V1_JoinTokenList
+            /// Descriptor for "ListJoinTokens".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Administration"),
+                method: "ListJoinTokens",
+                type: .unary
+            )
+        }
+        /// Namespace for "RevokeJoinToken" metadata.
+        package enum RevokeJoinToken: Sendable {
+            /// Request type for "RevokeJoinToken".
+            package typealias Input = Interfaces.Peerbuild_V1_RevokeJoinTokenRequest
+            /// Response type for "RevokeJoinToken".
+            package typealias Output = Interfaces.Peerbuild_V1_JoinTokenList
+            /// Descriptor for "RevokeJoinToken".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Administration"),
+                method: "RevokeJoinToken",
+                type: .unary
+            )
+        }
+        /// Namespace for "RemoveNodes" metadata.
+        package enum RemoveNodes: Sendable {
+            /// Request type for "RemoveNodes".
+            package typealias Input = Interfaces.Peerbuild_V1_RemoveNodesRequest
+            /// Response type for "RemoveNodes".
+            package typealias Output = Interfaces.Peerbuild_V1_RemoveNodesResponse
+            /// Descriptor for "RemoveNodes".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Administration"),
+                method: "RemoveNodes",
+                type: .unary
+            )
+        }
+        /// Namespace for "ClientAddresses" metadata.
+        package enum ClientAddresses: Sendable {
+            /// Request type for "ClientAddresses".
+            package typealias Input = Interfaces.Peerbuild_V1_ClientAddressesRequest
+            /// Response type for "ClientAddresses".
+            package typealias Output = Interfaces.Peerbuild_V1_ClientAddressesResponse
+            /// Descriptor for "ClientAddresses".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Administration"),
+                method: "ClientAddresses",
+                type: .unary
+            )
+        }
+        /// Descriptors for all methods in the "peerbuild.v1.Administration" service.
+        package static let descriptors: [GRPCCore.MethodDescriptor] = [
+            ListSettings.descriptor,
+            ApplySettings.descriptor,
+            CreateJoinToken.descriptor,
+            ListJoinTokens.descriptor,
+            RevokeJoinToken.descriptor,
+            RemoveNodes.descriptor,
+            ClientAddresses.descriptor
+        ]
+    }
+}
+
+@available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
+extension GRPCCore.ServiceDescriptor {
+    /// Service descriptor for the "peerbuild.v1.Administration" service.
+    package static let peerbuild_v1_Administration = GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Administration")
+}
+
+// MARK: peerbuild.v1.Administration (server)
+
+@available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
+extension Peerbuild_V1_Administration {
+    /// Streaming variant of the service protocol for the "peerbuild.v1.Administration" service.
+    ///
+    /// This protocol is the lowest-level of the service protocols generated for this service
+    /// giving you the most flexibility over the implementation of your service. This comes at
+    /// the cost of more verbose and less strict APIs. Each RPC requires you to implement it in
+    /// terms of a request stream and response stream. Where the RPC expects only a single
+    /// request or response message, you are responsible for ensuring your implementation
+    /// maintains this invariant.
+    ///
+    /// Where possible, prefer using the stricter, less-verbose ``ServiceProtocol``
+    /// or ``SimpleServiceProtocol`` instead.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > The cluster's settings and its machines.
+    package protocol StreamingServiceProtocol: GRPCCore.RegistrableRPCService {
+        /// Handle the "ListSettings" method.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Interfaces.Peerbuild_V1_ListSettingsRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Interfaces.Peerbuild_V1_ListSettingsResponse` messages.
+        func listSettings(
+            request: GRPCCore.StreamingServerRequest<Interfaces.Peerbuild_V1_ListSettingsRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Interfaces.Peerbuild_V1_ListSettingsResponse>
+
+        /// Handle the "ApplySettings" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has every live node check a text, makes it the current version, and returns when they use it.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Interfaces.Peerbuild_V1_ApplySettingsRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Interfaces.Peerbuild_V1_ApplySettingsResponse` messages.
+        func applySettings(
+            request: GRPCCore.StreamingServerRequest<Interfaces.Peerbuild_V1_ApplySettingsRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Interfaces.Peerbuild_V1_ApplySettingsResponse>
+
+        /// Handle the "CreateJoinToken" method.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Interfaces.Peerbuild_V1_CreateJoinTokenRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Interfaces.Peerbuild_V1_CreateJoinTokenResponse` messages.
+        func createJoinToken(
+            request: GRPCCore.StreamingServerRequest<Interfaces.Peerbuild_V1_CreateJoinTokenRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Interfaces.Peerbuild_V1_CreateJoinTokenResponse>
+
+        /// Handle the "ListJoinTokens" method.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Interfaces.Peerbuild_V1_ListJoinTokensRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Interfaces.Peerbuild_V1_JoinTokenList` messages.
+        func listJoinTokens(
+            request: GRPCCore.StreamingServerRequest<Interfaces.Peerbuild_V1_ListJoinTokensRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Interfaces.Peerbuild_V1_JoinTokenList>
+
+        /// Handle the "RevokeJoinToken" method.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Interfaces.Peerbuild_V1_RevokeJoinTokenRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Interfaces.Peerbuild_V1_JoinTokenList` messages.
+        func revokeJoinToken(
+            request: GRPCCore.StreamingServerRequest<Interfaces.Peerbuild_V1_RevokeJoinTokenRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Interfaces.Peerbuild_V1_JoinTokenList>
+
+        /// Handle the "RemoveNodes" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has the members refuse some nodes, and gives a new cluster key only to those that the request names.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Interfaces.Peerbuild_V1_RemoveNodesRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Interfaces.Peerbuild_V1_RemoveNodesResponse` messages.
+        func removeNodes(
+            request: GRPCCore.StreamingServerRequest<Interfaces.Peerbuild_V1_RemoveNodesRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Interfaces.Peerbuild_V1_RemoveNodesResponse>
+
+        /// Handle the "ClientAddresses" method.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Interfaces.Peerbuild_V1_ClientAddressesRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Interfaces.Peerbuild_V1_ClientAddressesResponse` messages.
+        func clientAddresses(
+            request: GRPCCore.StreamingServerRequest<Interfaces.Peerbuild_V1_ClientAddressesRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Interfaces.Peerbuild_V1_ClientAddressesResponse>
+    }
+
+    /// Service protocol for the "peerbuild.v1.Administration" service.
+    ///
+    /// This protocol is higher level than ``StreamingServiceProtocol`` but lower level than
+    /// the ``SimpleServiceProtocol``, it provides access to request and response metadata and
+    /// trailing response metadata. If you don't need these then consider using
+    /// the ``SimpleServiceProtocol``. If you need fine grained control over your RPCs then
+    /// use ``StreamingServiceProtocol``.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > The cluster's settings and its machines.
+    package protocol ServiceProtocol: Peerbuild_V1_Administration.StreamingServiceProtocol {
+        /// Handle the "ListSettings" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ListSettingsRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Interfaces.Peerbuild_V1_ListSettingsResponse` message.
+        func listSettings(
+            request: GRPCCore.ServerRequest<Interfaces.Peerbuild_V1_ListSettingsRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_ListSettingsResponse>
+
+        /// Handle the "ApplySettings" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has every live node check a text, makes it the current version, and returns when they use it.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ApplySettingsRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Interfaces.Peerbuild_V1_ApplySettingsResponse` message.
+        func applySettings(
+            request: GRPCCore.ServerRequest<Interfaces.Peerbuild_V1_ApplySettingsRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_ApplySettingsResponse>
+
+        /// Handle the "CreateJoinToken" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_CreateJoinTokenRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Interfaces.Peerbuild_V1_CreateJoinTokenResponse` message.
+        func createJoinToken(
+            request: GRPCCore.ServerRequest<Interfaces.Peerbuild_V1_CreateJoinTokenRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_CreateJoinTokenResponse>
+
+        /// Handle the "ListJoinTokens" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ListJoinTokensRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Interfaces.Peerbuild_V1_JoinTokenList` message.
+        func listJoinTokens(
+            request: GRPCCore.ServerRequest<Interfaces.Peerbuild_V1_ListJoinTokensRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_JoinTokenList>
+
+        /// Handle the "RevokeJoinToken" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_RevokeJoinTokenRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Interfaces.Peerbuild_V1_JoinTokenList` message.
+        func revokeJoinToken(
+            request: GRPCCore.ServerRequest<Interfaces.Peerbuild_V1_RevokeJoinTokenRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_JoinTokenList>
+
+        /// Handle the "RemoveNodes" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has the members refuse some nodes, and gives a new cluster key only to those that the request names.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_RemoveNodesRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Interfaces.Peerbuild_V1_RemoveNodesResponse` message.
+        func removeNodes(
+            request: GRPCCore.ServerRequest<Interfaces.Peerbuild_V1_RemoveNodesRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_RemoveNodesResponse>
+
+        /// Handle the "ClientAddresses" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ClientAddressesRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Interfaces.Peerbuild_V1_ClientAddressesResponse` message.
+        func clientAddresses(
+            request: GRPCCore.ServerRequest<Interfaces.Peerbuild_V1_ClientAddressesRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_ClientAddressesResponse>
+    }
+
+    /// Simple service protocol for the "peerbuild.v1.Administration" service.
+    ///
+    /// This is the highest level protocol for the service. The API is the easiest to use but
+    /// doesn't provide access to request or response metadata. If you need access to these
+    /// then use ``ServiceProtocol`` instead.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > The cluster's settings and its machines.
+    package protocol SimpleServiceProtocol: Peerbuild_V1_Administration.ServiceProtocol {
+        /// Handle the "ListSettings" method.
+        ///
+        /// - Parameters:
+        ///   - request: A `Interfaces.Peerbuild_V1_ListSettingsRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Interfaces.Peerbuild_V1_ListSettingsResponse` to respond with.
+        func listSettings(
+            request: Interfaces.Peerbuild_V1_ListSettingsRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Interfaces.Peerbuild_V1_ListSettingsResponse
+
+        /// Handle the "ApplySettings" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has every live node check a text, makes it the current version, and returns when they use it.
+        ///
+        /// - Parameters:
+        ///   - request: A `Interfaces.Peerbuild_V1_ApplySettingsRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Interfaces.Peerbuild_V1_ApplySettingsResponse` to respond with.
+        func applySettings(
+            request: Interfaces.Peerbuild_V1_ApplySettingsRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Interfaces.Peerbuild_V1_ApplySettingsResponse
+
+        /// Handle the "CreateJoinToken" method.
+        ///
+        /// - Parameters:
+        ///   - request: A `Interfaces.Peerbuild_V1_CreateJoinTokenRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Interfaces.Peerbuild_V1_CreateJoinTokenResponse` to respond with.
+        func createJoinToken(
+            request: Interfaces.Peerbuild_V1_CreateJoinTokenRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Interfaces.Peerbuild_V1_CreateJoinTokenResponse
+
+        /// Handle the "ListJoinTokens" method.
+        ///
+        /// - Parameters:
+        ///   - request: A `Interfaces.Peerbuild_V1_ListJoinTokensRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Interfaces.Peerbuild_V1_JoinTokenList` to respond with.
+        func listJoinTokens(
+            request: Interfaces.Peerbuild_V1_ListJoinTokensRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Interfaces.Peerbuild_V1_JoinTokenList
+
+        /// Handle the "RevokeJoinToken" method.
+        ///
+        /// - Parameters:
+        ///   - request: A `Interfaces.Peerbuild_V1_RevokeJoinTokenRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Interfaces.Peerbuild_V1_JoinTokenList` to respond with.
+        func revokeJoinToken(
+            request: Interfaces.Peerbuild_V1_RevokeJoinTokenRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Interfaces.Peerbuild_V1_JoinTokenList
+
+        /// Handle the "RemoveNodes" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has the members refuse some nodes, and gives a new cluster key only to those that the request names.
+        ///
+        /// - Parameters:
+        ///   - request: A `Interfaces.Peerbuild_V1_RemoveNodesRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Interfaces.Peerbuild_V1_RemoveNodesResponse` to respond with.
+        func removeNodes(
+            request: Interfaces.Peerbuild_V1_RemoveNodesRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Interfaces.Peerbuild_V1_RemoveNodesResponse
+
+        /// Handle the "ClientAddresses" method.
+        ///
+        /// - Parameters:
+        ///   - request: A `Interfaces.Peerbuild_V1_ClientAddressesRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Interfaces.Peerbuild_V1_ClientAddressesResponse` to respond with.
+        func clientAddresses(
+            request: Interfaces.Peerbuild_V1_ClientAddressesRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Interfaces.Peerbuild_V1_ClientAddressesResponse
+    }
+}
+
+// Default implementation of 'registerMethods(with:)'.
+@available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
+extension Peerbuild_V1_Administration.StreamingServiceProtocol {
+    package func registerMethods<Transport>(with router: inout GRPCCore.RPCRouter<Transport>) where Transport: GRPCCore.ServerTransport {
+        router.registerHandler(
+            forMethod: Peerbuild_V1_Administration.Method.ListSettings.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Interfaces.Peerbuild_V1_ListSettingsRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Interfaces.Peerbuild_V1_ListSettingsResponse>(),
+            handler: { request, context in
+                try await self.listSettings(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
+            forMethod: Peerbuild_V1_Administration.Method.ApplySettings.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Interfaces.Peerbuild_V1_ApplySettingsRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Interfaces.Peerbuild_V1_ApplySettingsResponse>(),
+            handler: { request, context in
+                try await self.applySettings(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
+            forMethod: Peerbuild_V1_Administration.Method.CreateJoinToken.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Interfaces.Peerbuild_V1_CreateJoinTokenRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Interfaces.Peerbuild_V1_CreateJoinTokenResponse>(),
+            handler: { request, context in
+                try await self.createJoinToken(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
+            forMethod: Peerbuild_V1_Administration.Method.ListJoinTokens.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Interfaces.Peerbuild_V1_ListJoinTokensRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Interfaces.Peerbuild_V1_JoinTokenList>(),
+            handler: { request, context in
+                try await self.listJoinTokens(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
+            forMethod: Peerbuild_V1_Administration.Method.RevokeJoinToken.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Interfaces.Peerbuild_V1_RevokeJoinTokenRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Interfaces.Peerbuild_V1_JoinTokenList>(),
+            handler: { request, context in
+                try await self.revokeJoinToken(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
+            forMethod: Peerbuild_V1_Administration.Method.RemoveNodes.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Interfaces.Peerbuild_V1_RemoveNodesRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Interfaces.Peerbuild_V1_RemoveNodesResponse>(),
+            handler: { request, context in
+                try await self.removeNodes(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
+            forMethod: Peerbuild_V1_Administration.Method.ClientAddresses.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Interfaces.Peerbuild_V1_ClientAddressesRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Interfaces.Peerbuild_V1_ClientAddressesResponse>(),
+            handler: { request, context in
+                try await self.clientAddresses(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+    }
+}
+
+// Default implementation of streaming methods from 'StreamingServiceProtocol'.
+@available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
+extension Peerbuild_V1_Administration.ServiceProtocol {
+    package func listSettings(
+        request: GRPCCore.StreamingServerRequest<Interfaces.Peerbuild_V1_ListSettingsRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Interfaces.Peerbuild_V1_ListSettingsResponse> {
+        let response = try await self.listSettings(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func applySettings(
+        request: GRPCCore.StreamingServerRequest<Interfaces.Peerbuild_V1_ApplySettingsRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Interfaces.Peerbuild_V1_ApplySettingsResponse> {
+        let response = try await self.applySettings(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func createJoinToken(
+        request: GRPCCore.StreamingServerRequest<Interfaces.Peerbuild_V1_CreateJoinTokenRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Interfaces.Peerbuild_V1_CreateJoinTokenResponse> {
+        let response = try await self.createJoinToken(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func listJoinTokens(
+        request: GRPCCore.StreamingServerRequest<Interfaces.Peerbuild_V1_ListJoinTokensRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Interfaces.Peerbuild_V1_JoinTokenList> {
+        let response = try await self.listJoinTokens(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func revokeJoinToken(
+        request: GRPCCore.StreamingServerRequest<Interfaces.Peerbuild_V1_RevokeJoinTokenRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Interfaces.Peerbuild_V1_JoinTokenList> {
+        let response = try await self.revokeJoinToken(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func removeNodes(
+        request: GRPCCore.StreamingServerRequest<Interfaces.Peerbuild_V1_RemoveNodesRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Interfaces.Peerbuild_V1_RemoveNodesResponse> {
+        let response = try await self.removeNodes(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func clientAddresses(
+        request: GRPCCore.StreamingServerRequest<Interfaces.Peerbuild_V1_ClientAddressesRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Interfaces.Peerbuild_V1_ClientAddressesResponse> {
+        let response = try await self.clientAddresses(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+}
+
+// Default implementation of methods from 'ServiceProtocol'.
+@available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
+extension Peerbuild_V1_Administration.SimpleServiceProtocol {
+    package func listSettings(
+        request: GRPCCore.ServerRequest<Interfaces.Peerbuild_V1_ListSettingsRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_ListSettingsResponse> {
+        return GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_ListSettingsResponse>(
+            message: try await self.listSettings(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func applySettings(
+        request: GRPCCore.ServerRequest<Interfaces.Peerbuild_V1_ApplySettingsRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_ApplySettingsResponse> {
+        return GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_ApplySettingsResponse>(
+            message: try await self.applySettings(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func createJoinToken(
+        request: GRPCCore.ServerRequest<Interfaces.Peerbuild_V1_CreateJoinTokenRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_CreateJoinTokenResponse> {
+        return GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_CreateJoinTokenResponse>(
+            message: try await self.createJoinToken(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func listJoinTokens(
+        request: GRPCCore.ServerRequest<Interfaces.Peerbuild_V1_ListJoinTokensRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_JoinTokenList> {
+        return GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_JoinTokenList>(
+            message: try await self.listJoinTokens(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func revokeJoinToken(
+        request: GRPCCore.ServerRequest<Interfaces.Peerbuild_V1_RevokeJoinTokenRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_JoinTokenList> {
+        return GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_JoinTokenList>(
+            message: try await self.revokeJoinToken(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func removeNodes(
+        request: GRPCCore.ServerRequest<Interfaces.Peerbuild_V1_RemoveNodesRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_RemoveNodesResponse> {
+        return GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_RemoveNodesResponse>(
+            message: try await self.removeNodes(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func clientAddresses(
+        request: GRPCCore.ServerRequest<Interfaces.Peerbuild_V1_ClientAddressesRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_ClientAddressesResponse> {
+        return GRPCCore.ServerResponse<Interfaces.Peerbuild_V1_ClientAddressesResponse>(
+            message: try await self.clientAddresses(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+}
+
+// MARK: peerbuild.v1.Administration (client)
+
+@available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
+extension Peerbuild_V1_Administration {
+    /// Generated client protocol for the "peerbuild.v1.Administration" service.
+    ///
+    /// You don't need to implement this protocol directly, use the generated
+    /// implementation, ``Client``.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > The cluster's settings and its machines.
+    package protocol ClientProtocol: Sendable {
+        /// Call the "ListSettings" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ListSettingsRequest` message.
+        ///   - serializer: A serializer for `Interfaces.Peerbuild_V1_ListSettingsRequest` messages.
+        ///   - deserializer: A deserializer for `Interfaces.Peerbuild_V1_ListSettingsResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func listSettings<Result>(
+            request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ListSettingsRequest>,
+            serializer: some GRPCCore.MessageSerializer<Interfaces.Peerbuild_V1_ListSettingsRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Interfaces.Peerbuild_V1_ListSettingsResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_ListSettingsResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "ApplySettings" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has every live node check a text, makes it the current version, and returns when they use it.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ApplySettingsRequest` message.
+        ///   - serializer: A serializer for `Interfaces.Peerbuild_V1_ApplySettingsRequest` messages.
+        ///   - deserializer: A deserializer for `Interfaces.Peerbuild_V1_ApplySettingsResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func applySettings<Result>(
+            request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ApplySettingsRequest>,
+            serializer: some GRPCCore.MessageSerializer<Interfaces.Peerbuild_V1_ApplySettingsRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Interfaces.Peerbuild_V1_ApplySettingsResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_ApplySettingsResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "CreateJoinToken" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_CreateJoinTokenRequest` message.
+        ///   - serializer: A serializer for `Interfaces.Peerbuild_V1_CreateJoinTokenRequest` messages.
+        ///   - deserializer: A deserializer for `Interfaces.Peerbuild_V1_CreateJoinTokenResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func createJoinToken<Result>(
+            request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_CreateJoinTokenRequest>,
+            serializer: some GRPCCore.MessageSerializer<Interfaces.Peerbuild_V1_CreateJoinTokenRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Interfaces.Peerbuild_V1_CreateJoinTokenResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_CreateJoinTokenResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "ListJoinTokens" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ListJoinTokensRequest` message.
+        ///   - serializer: A serializer for `Interfaces.Peerbuild_V1_ListJoinTokensRequest` messages.
+        ///   - deserializer: A deserializer for `Interfaces.Peerbuild_V1_JoinTokenList` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func listJoinTokens<Result>(
+            request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ListJoinTokensRequest>,
+            serializer: some GRPCCore.MessageSerializer<Interfaces.Peerbuild_V1_ListJoinTokensRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Interfaces.Peerbuild_V1_JoinTokenList>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_JoinTokenList>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "RevokeJoinToken" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_RevokeJoinTokenRequest` message.
+        ///   - serializer: A serializer for `Interfaces.Peerbuild_V1_RevokeJoinTokenRequest` messages.
+        ///   - deserializer: A deserializer for `Interfaces.Peerbuild_V1_JoinTokenList` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func revokeJoinToken<Result>(
+            request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_RevokeJoinTokenRequest>,
+            serializer: some GRPCCore.MessageSerializer<Interfaces.Peerbuild_V1_RevokeJoinTokenRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Interfaces.Peerbuild_V1_JoinTokenList>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_JoinTokenList>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "RemoveNodes" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has the members refuse some nodes, and gives a new cluster key only to those that the request names.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_RemoveNodesRequest` message.
+        ///   - serializer: A serializer for `Interfaces.Peerbuild_V1_RemoveNodesRequest` messages.
+        ///   - deserializer: A deserializer for `Interfaces.Peerbuild_V1_RemoveNodesResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func removeNodes<Result>(
+            request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_RemoveNodesRequest>,
+            serializer: some GRPCCore.MessageSerializer<Interfaces.Peerbuild_V1_RemoveNodesRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Interfaces.Peerbuild_V1_RemoveNodesResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_RemoveNodesResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "ClientAddresses" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ClientAddressesRequest` message.
+        ///   - serializer: A serializer for `Interfaces.Peerbuild_V1_ClientAddressesRequest` messages.
+        ///   - deserializer: A deserializer for `Interfaces.Peerbuild_V1_ClientAddressesResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func clientAddresses<Result>(
+            request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ClientAddressesRequest>,
+            serializer: some GRPCCore.MessageSerializer<Interfaces.Peerbuild_V1_ClientAddressesRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Interfaces.Peerbuild_V1_ClientAddressesResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_ClientAddressesResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+    }
+
+    /// Generated client for the "peerbuild.v1.Administration" service.
+    ///
+    /// The ``Client`` provides an implementation of ``ClientProtocol`` which wraps
+    /// a `GRPCCore.GRPCCClient`. The underlying `GRPCClient` provides the long-lived
+    /// means of communication with the remote peer.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > The cluster's settings and its machines.
+    package struct Client<Transport>: ClientProtocol where Transport: GRPCCore.ClientTransport {
+        private let client: GRPCCore.GRPCClient<Transport>
+
+        /// Creates a new client wrapping the provided `GRPCCore.GRPCClient`.
+        ///
+        /// - Parameters:
+        ///   - client: A `GRPCCore.GRPCClient` providing a communication channel to the service.
+        package init(wrapping client: GRPCCore.GRPCClient<Transport>) {
+            self.client = client
+        }
+
+        /// Call the "ListSettings" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ListSettingsRequest` message.
+        ///   - serializer: A serializer for `Interfaces.Peerbuild_V1_ListSettingsRequest` messages.
+        ///   - deserializer: A deserializer for `Interfaces.Peerbuild_V1_ListSettingsResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func listSettings<Result>(
+            request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ListSettingsRequest>,
+            serializer: some GRPCCore.MessageSerializer<Interfaces.Peerbuild_V1_ListSettingsRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Interfaces.Peerbuild_V1_ListSettingsResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_ListSettingsResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Administration.Method.ListSettings.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
+        /// Call the "ApplySettings" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has every live node check a text, makes it the current version, and returns when they use it.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ApplySettingsRequest` message.
+        ///   - serializer: A serializer for `Interfaces.Peerbuild_V1_ApplySettingsRequest` messages.
+        ///   - deserializer: A deserializer for `Interfaces.Peerbuild_V1_ApplySettingsResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func applySettings<Result>(
+            request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ApplySettingsRequest>,
+            serializer: some GRPCCore.MessageSerializer<Interfaces.Peerbuild_V1_ApplySettingsRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Interfaces.Peerbuild_V1_ApplySettingsResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_ApplySettingsResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Administration.Method.ApplySettings.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
+        /// Call the "CreateJoinToken" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_CreateJoinTokenRequest` message.
+        ///   - serializer: A serializer for `Interfaces.Peerbuild_V1_CreateJoinTokenRequest` messages.
+        ///   - deserializer: A deserializer for `Interfaces.Peerbuild_V1_CreateJoinTokenResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func createJoinToken<Result>(
+            request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_CreateJoinTokenRequest>,
+            serializer: some GRPCCore.MessageSerializer<Interfaces.Peerbuild_V1_CreateJoinTokenRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Interfaces.Peerbuild_V1_CreateJoinTokenResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_CreateJoinTokenResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Administration.Method.CreateJoinToken.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
+        /// Call the "ListJoinTokens" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ListJoinTokensRequest` message.
+        ///   - serializer: A serializer for `Interfaces.Peerbuild_V1_ListJoinTokensRequest` messages.
+        ///   - deserializer: A deserializer for `Interfaces.Peerbuild_V1_JoinTokenList` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func listJoinTokens<Result>(
+            request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ListJoinTokensRequest>,
+            serializer: some GRPCCore.MessageSerializer<Interfaces.Peerbuild_V1_ListJoinTokensRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Interfaces.Peerbuild_V1_JoinTokenList>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_JoinTokenList>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Administration.Method.ListJoinTokens.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
+        /// Call the "RevokeJoinToken" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_RevokeJoinTokenRequest` message.
+        ///   - serializer: A serializer for `Interfaces.Peerbuild_V1_RevokeJoinTokenRequest` messages.
+        ///   - deserializer: A deserializer for `Interfaces.Peerbuild_V1_JoinTokenList` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func revokeJoinToken<Result>(
+            request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_RevokeJoinTokenRequest>,
+            serializer: some GRPCCore.MessageSerializer<Interfaces.Peerbuild_V1_RevokeJoinTokenRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Interfaces.Peerbuild_V1_JoinTokenList>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_JoinTokenList>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Administration.Method.RevokeJoinToken.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
+        /// Call the "RemoveNodes" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Has the members refuse some nodes, and gives a new cluster key only to those that the request names.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_RemoveNodesRequest` message.
+        ///   - serializer: A serializer for `Interfaces.Peerbuild_V1_RemoveNodesRequest` messages.
+        ///   - deserializer: A deserializer for `Interfaces.Peerbuild_V1_RemoveNodesResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func removeNodes<Result>(
+            request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_RemoveNodesRequest>,
+            serializer: some GRPCCore.MessageSerializer<Interfaces.Peerbuild_V1_RemoveNodesRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Interfaces.Peerbuild_V1_RemoveNodesResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_RemoveNodesResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Administration.Method.RemoveNodes.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
+        /// Call the "ClientAddresses" method.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ClientAddressesRequest` message.
+        ///   - serializer: A serializer for `Interfaces.Peerbuild_V1_ClientAddressesRequest` messages.
+        ///   - deserializer: A deserializer for `Interfaces.Peerbuild_V1_ClientAddressesResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func clientAddresses<Result>(
+            request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ClientAddressesRequest>,
+            serializer: some GRPCCore.MessageSerializer<Interfaces.Peerbuild_V1_ClientAddressesRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Interfaces.Peerbuild_V1_ClientAddressesResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_ClientAddressesResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Administration.Method.ClientAddresses.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+    }
+}
+
+// Helpers providing default arguments to 'ClientProtocol' methods.
+@available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
+extension Peerbuild_V1_Administration.ClientProtocol {
+    /// Call the "ListSettings" method.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ListSettingsRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func listSettings<Result>(
+        request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ListSettingsRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_ListSettingsResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.listSettings(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Interfaces.Peerbuild_V1_ListSettingsRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Interfaces.Peerbuild_V1_ListSettingsResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "ApplySettings" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Has every live node check a text, makes it the current version, and returns when they use it.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ApplySettingsRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func applySettings<Result>(
+        request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ApplySettingsRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_ApplySettingsResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.applySettings(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Interfaces.Peerbuild_V1_ApplySettingsRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Interfaces.Peerbuild_V1_ApplySettingsResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "CreateJoinToken" method.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Interfaces.Peerbuild_V1_CreateJoinTokenRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func createJoinToken<Result>(
+        request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_CreateJoinTokenRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_CreateJoinTokenResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.createJoinToken(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Interfaces.Peerbuild_V1_CreateJoinTokenRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Interfaces.Peerbuild_V1_CreateJoinTokenResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "ListJoinTokens" method.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ListJoinTokensRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func listJoinTokens<Result>(
+        request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ListJoinTokensRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_JoinTokenList>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.listJoinTokens(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Interfaces.Peerbuild_V1_ListJoinTokensRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Interfaces.Peerbuild_V1_JoinTokenList>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "RevokeJoinToken" method.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Interfaces.Peerbuild_V1_RevokeJoinTokenRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func revokeJoinToken<Result>(
+        request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_RevokeJoinTokenRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_JoinTokenList>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.revokeJoinToken(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Interfaces.Peerbuild_V1_RevokeJoinTokenRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Interfaces.Peerbuild_V1_JoinTokenList>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "RemoveNodes" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Has the members refuse some nodes, and gives a new cluster key only to those that the request names.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Interfaces.Peerbuild_V1_RemoveNodesRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func removeNodes<Result>(
+        request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_RemoveNodesRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_RemoveNodesResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.removeNodes(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Interfaces.Peerbuild_V1_RemoveNodesRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Interfaces.Peerbuild_V1_RemoveNodesResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "ClientAddresses" method.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Interfaces.Peerbuild_V1_ClientAddressesRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func clientAddresses<Result>(
+        request: GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ClientAddressesRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_ClientAddressesResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.clientAddresses(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Interfaces.Peerbuild_V1_ClientAddressesRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Interfaces.Peerbuild_V1_ClientAddressesResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+}
+
+// Helpers providing sugared APIs for 'ClientProtocol' methods.
+@available(macOS 15.0, iOS 18.0, watchOS 11.0, tvOS 18.0, visionOS 2.0, *)
+extension Peerbuild_V1_Administration.ClientProtocol {
+    /// Call the "ListSettings" method.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func listSettings<Result>(
+        _ message: Interfaces.Peerbuild_V1_ListSettingsRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_ListSettingsResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ListSettingsRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.listSettings(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "ApplySettings" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Has every live node check a text, makes it the current version, and returns when they use it.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func applySettings<Result>(
+        _ message: Interfaces.Peerbuild_V1_ApplySettingsRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_ApplySettingsResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ApplySettingsRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.applySettings(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "CreateJoinToken" method.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func createJoinToken<Result>(
+        _ message: Interfaces.Peerbuild_V1_CreateJoinTokenRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_CreateJoinTokenResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_CreateJoinTokenRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.createJoinToken(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "ListJoinTokens" method.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func listJoinTokens<Result>(
+        _ message: Interfaces.Peerbuild_V1_ListJoinTokensRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_JoinTokenList>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ListJoinTokensRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.listJoinTokens(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "RevokeJoinToken" method.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func revokeJoinToken<Result>(
+        _ message: Interfaces.Peerbuild_V1_RevokeJoinTokenRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_JoinTokenList>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_RevokeJoinTokenRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.revokeJoinToken(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "RemoveNodes" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Has the members refuse some nodes, and gives a new cluster key only to those that the request names.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func removeNodes<Result>(
+        _ message: Interfaces.Peerbuild_V1_RemoveNodesRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_RemoveNodesResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_RemoveNodesRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.removeNodes(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "ClientAddresses" method.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func clientAddresses<Result>(
+        _ message: Interfaces.Peerbuild_V1_ClientAddressesRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Interfaces.Peerbuild_V1_ClientAddressesResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Interfaces.Peerbuild_V1_ClientAddressesRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.clientAddresses(
             request: request,
             options: options,
             onResponse: handleResponse

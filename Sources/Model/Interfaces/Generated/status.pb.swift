@@ -220,6 +220,9 @@ package nonisolated struct Peerbuild_V1_Gossip: Sendable {
   /// Warnings for the operator.
   package var warnings: [String] = []
 
+  /// The version of the cluster's settings, and the values of nodes that it replaces.
+  package var notes: [String] = []
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -717,7 +720,7 @@ nonisolated extension Peerbuild_V1_Key: SwiftProtobuf.Message, SwiftProtobuf._Me
 
 nonisolated extension Peerbuild_V1_Gossip: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Gossip"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}counters\0\u{1}seeds\0\u{1}keys\0\u{1}warnings\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}counters\0\u{1}seeds\0\u{1}keys\0\u{1}warnings\0\u{1}notes\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -729,6 +732,7 @@ nonisolated extension Peerbuild_V1_Gossip: SwiftProtobuf.Message, SwiftProtobuf.
       case 2: try { try decoder.decodeRepeatedMessageField(value: &self.seeds) }()
       case 3: try { try decoder.decodeRepeatedMessageField(value: &self.keys) }()
       case 4: try { try decoder.decodeRepeatedStringField(value: &self.warnings) }()
+      case 5: try { try decoder.decodeRepeatedStringField(value: &self.notes) }()
       default: break
       }
     }
@@ -747,6 +751,9 @@ nonisolated extension Peerbuild_V1_Gossip: SwiftProtobuf.Message, SwiftProtobuf.
     if !self.warnings.isEmpty {
       try visitor.visitRepeatedStringField(value: self.warnings, fieldNumber: 4)
     }
+    if !self.notes.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.notes, fieldNumber: 5)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -755,6 +762,7 @@ nonisolated extension Peerbuild_V1_Gossip: SwiftProtobuf.Message, SwiftProtobuf.
     if lhs.seeds != rhs.seeds {return false}
     if lhs.keys != rhs.keys {return false}
     if lhs.warnings != rhs.warnings {return false}
+    if lhs.notes != rhs.notes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -39,7 +39,7 @@ extension Build {
     func newContainer(_ wanted: ContainerRequest) async throws -> any BuildContainer {
         if request.isDryRun, !wanted.isFrontend { throw await node.solver.refusal() }
         // The API has checked the options.
-        if let denial = node.containers.capabilities.denial(ofProgramIn: request.identity.scope),
+        if let denial = node.containers.capabilities.denial(ofProgramIn: request.identity),
             !isDockerfileFrontend(wanted)
         {
             throw BuildError(

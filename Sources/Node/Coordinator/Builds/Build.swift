@@ -106,7 +106,7 @@ final class Build: BuildHandle {
     var cacheBackends: CacheBackends {
         CacheBackends(
             registry: node.exports.runner.registry, session: request.session, scope: request.identity.scope,
-            egress: request.identity.egress, savedImages: node.savedImages)
+            egress: request.identity.egress, settings: request.identity.settings, savedImages: node.savedImages)
     }
 
     /// Starts importing the caches that are new to the build; nil if there are none.

@@ -37,7 +37,8 @@ package final class BuildController: BuildBackend, NodeComponent {
         var worker = description
         worker.devices = devices()
         worker.platforms = defaultPlatform.leading(
-            description.platforms + scheduler.platforms.filter { !description.platforms.contains($0) })
+            description.platforms + scheduler.platforms.filter { !description.platforms.contains($0) },
+            applied: settings.current.defaultPlatform)
         return worker
     }
 
@@ -46,7 +47,8 @@ package final class BuildController: BuildBackend, NodeComponent {
     private let description: WorkerDescription
     private let defaultPlatform: DefaultPlatform
     private let devices: @Sendable () -> [WorkerDescription.Device]
-    private let cacheTTLs: @Sendable (CacheScope) -> [Duration]
+    private let settings: LiveSetting<Coordinator.Settings>
+    private let catchUpWithSettings: @Sendable () async throws -> Void
     let coordinator: Coordinator
     /// The node's name in reports.
     private let name: String
@@ -60,13 +62,14 @@ package final class BuildController: BuildBackend, NodeComponent {
 
     /// `worker` describes the node to clients, and `devices` returns the devices that are currently available.
     ///
-    /// `cacheTTLs` returns the TTLs that the configuration sets for a scope. `checkpointed` has what is replicated for
+    /// `catchUpWithSettings` waits if the node may have missed a change of `settings`, and throws if it cannot use them. `checkpointed` has what is replicated for
     /// the failover of running builds; it is nil if that is disabled.
     package init(
         coordinator: Coordinator, scheduler: SchedulerShell, name: String, worker: WorkerDescription,
         defaultPlatform: DefaultPlatform, checkpointed: (stores: NodeStores, mounts: ClusterMounts)?,
         observer: any BuildObserver,
-        usage: ScopeUsageCounters, jobs: TaskRegistry, cacheTTLs: @escaping @Sendable (CacheScope) -> [Duration],
+        usage: ScopeUsageCounters, jobs: TaskRegistry, settings: LiveSetting<Coordinator.Settings>,
+        catchUpWithSettings: @escaping @Sendable () async throws -> Void,
         devices: @escaping @Sendable () -> [WorkerDescription.Device]
     ) {
         var described = worker
@@ -81,7 +84,8 @@ package final class BuildController: BuildBackend, NodeComponent {
         self.usage = usage
         self.jobs = jobs
         self.devices = devices
-        self.cacheTTLs = cacheTTLs
+        self.settings = settings
+        self.catchUpWithSettings = catchUpWithSettings
     }
 
     /// Registers a build without running anything.
@@ -90,10 +94,15 @@ package final class BuildController: BuildBackend, NodeComponent {
     ///   or the node is stopping or the client's share of builds is used up.
     package func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
         var request = request
-        let scopeLimits = try admit(&request.identity)
+        try await catchUpWithSettings()
+        var node = coordinator
+        node.settings = settings.current
+        let scopes: ScopePolicies = node.settings.scopes
+        request.identity.settings = node.settings.id
+        let scopeLimits = try admit(&request.identity, under: scopes)
         request.dropOptionsWithoutRules()
         request.identity.secretSharingScopes = Set(
-            request.identity.scope.readable.dropFirst().filter(coordinator.settings.scopes.sharesSecretResults))
+            request.identity.scope.readable.dropFirst().filter(scopes.sharesSecretResults))
         // `security.insecure` and `network.host` need a node that allows them; devices only the client's consent.
         for name in request.identity.entitlements.sorted()
         where !name.isDevice && !scheduler.isAllowed(name) {
@@ -104,15 +113,15 @@ package final class BuildController: BuildBackend, NodeComponent {
         }
         let project = "\(request.attributes["vcs:source"] ?? "") \(BuildName.of(request))"
         request.identity.project = Digest.of(project.utf8).firstWord
-        request.identity.egress = coordinator.settings.scopes.egressRules(of: request.identity.scope)
+        request.identity.egress = scopes.egressRules(of: request.identity.scope)
         request.usesProxyNetwork = request.usesProxyNetwork || coordinator.containers.steps.requiresProxy
         _ = try ProvenanceWriter.options(of: request)
         _ = try SBOMScan.request(request.attributes)
         var limits = try BuildLimits(options: request.attributes)
         limits.scope = scopeLimits
         await defaultPlatform.settle()
-        var node = coordinator
-        node.settings.platforms = defaultPlatform.leading(node.settings.platforms)
+        node.settings.platforms = defaultPlatform.leading(
+            node.settings.platforms, applied: node.settings.defaultPlatform)
         let id = BuildID("\(attempts.add(1, ordering: .relaxed).newValue) \(request.reference)")
         if request.isDryRun { node.solver = node.solver.forDryRun(of: id) }
         let charge: Charge
@@ -141,9 +150,10 @@ package final class BuildController: BuildBackend, NodeComponent {
         guard isNew else { throw BuildError("build \(request.reference) is already running") }
         let imports = build.open(request.cacheImports)
         var identity = request.identity
+        let scopeTTLs: [Duration] = scopes.applying(to: identity.scope).map(\.policy.cacheTTL)
         // Only the client knows the time spent at earlier coordinators, and it must not be able to extend a TTL.
         identity.expiry = CacheExpiry(
-            shortestOf: cacheTTLs(identity.scope) + [limits.cacheTTL], started: UnixTime.now())
+            shortestOf: [node.settings.cacheTTL] + scopeTTLs + [limits.cacheTTL], started: UnixTime.now())
         await node.solver.begin(
             SolverShell.Client(
                 id: id, identity: identity, session: request.session, progress: build.progress,
@@ -161,16 +171,16 @@ package final class BuildController: BuildBackend, NodeComponent {
     }
 
     /// Checks a build against its cache scope, and applies and returns the scope's limits.
-    private func admit(_ identity: inout BuildIdentity) throws(BuildError) -> ScopeLimits {
+    private func admit(_ identity: inout BuildIdentity, under scopes: ScopePolicies) throws(BuildError) -> ScopeLimits {
         // The coordinator has the build's session, and with it all secrets.
         if coordinator.containers.capabilities.isReservedForUntrusted,
-            !coordinator.settings.scopes.isUntrusted(identity.scope)
+            !scopes.isUntrusted(identity.scope)
         {
             throw BuildError(
                 denial: "permission denied: node \(name) is reserved for untrusted builds by --untrusted-nodes, and "
                     + "scope \(identity.scope) is trusted; connect to another node")
         }
-        let limits = ScopeLimits(of: identity.scope, in: coordinator.settings.scopes)
+        let limits = ScopeLimits(of: identity.scope, in: scopes)
         if let denial = limits.denial(of: identity) { throw BuildError(denial: denial) }
         limits.restrict(&identity)
         return limits

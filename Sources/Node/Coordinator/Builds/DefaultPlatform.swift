@@ -40,9 +40,9 @@ package struct DefaultPlatform: Sendable {
         }
     }
 
-    /// Returns a node's platforms with the cluster's default first.
-    func leading(_ platforms: [Platform]) -> [Platform] {
-        let first: Platform = map.table[PlatformChoice.map]?.platform ?? own
+    /// Returns a node's platforms with the cluster's default first; `applied` is that of the cluster's settings.
+    func leading(_ platforms: [Platform], applied: Platform?) -> [Platform] {
+        let first: Platform = applied ?? map.table[PlatformChoice.map]?.platform ?? own
         return [first] + platforms.filter { $0 != first }
     }
 

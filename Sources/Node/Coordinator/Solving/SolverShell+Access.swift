@@ -80,7 +80,7 @@ extension SolverShell {
 
     /// Returns the records that builds in `scope` may read for a vertex.
     nonisolated func readable(in scope: CacheScope, by builds: [BuildID], isSecret: Bool) -> ScopedRecords {
-        ScopedRecords(records, in: scope, policies: policies, isSecret: isSecret) { mark in
+        ScopedRecords(records, in: scope, policies: policies.current, isSecret: isSecret) { mark in
             if mark.isReadable(withAccessTo: await self.provenSources(of: builds)) { return true }
             return mark.isReadable(withAccessTo: await self.provenSources(of: builds, waitingForCaches: true))
         }

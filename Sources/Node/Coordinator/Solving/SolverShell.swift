@@ -57,7 +57,7 @@ package actor SolverShell: NodeComponent, ResultUser {
     let sources: any SourceResolver
     let dispatcher: Dispatcher
     let leases: LeaseRenewal
-    let policies: ScopePolicies
+    let policies: LiveSetting<ScopePolicies>
     let mounts: ClusterMounts?
     /// Lists this shell while it has builds; nil for a dry run, which keeps no results.
     private let users: ResultUsers?
@@ -70,7 +70,8 @@ package actor SolverShell: NodeComponent, ResultUser {
 
     package init(
         dispatcher: Dispatcher, sources: any SourceResolver, leases: LeaseRenewal, users: ResultUsers?,
-        policies: ScopePolicies = ScopePolicies(), mounts: ClusterMounts? = nil, dryRunOf build: BuildID? = nil
+        policies: LiveSetting<ScopePolicies> = LiveSetting(ScopePolicies()), mounts: ClusterMounts? = nil,
+        dryRunOf build: BuildID? = nil
     ) {
         dryRun = build.map { DryRun(build: $0) }
         records = dispatcher.executor.records

@@ -59,11 +59,14 @@ extension Node: ClusterView {
         try await revocations.waitUntilRevoked(identity)
     }
 
-    package func waitAfterRestart() async -> String? { await revocationGate?.refusal() }
+    package func waitAfterRestart() async -> String? { await revocationGate?.refusal() ?? settingsService.refusal }
 
     package func waitForRevocations() async -> String? {
         if let refusal = await waitAfterRestart() { return refusal }
-        if await revocations.waitUntilCurrent() { return nil }
+        if await revocations.waitUntilCurrent() {
+            if !peers.cluster.livePeerIDs.isEmpty { await settingsService.catchUpAfterStart() }
+            return settingsService.refusal
+        }
         return "node \(settings.name) has not reached its cluster yet, so it does not know which clients are revoked; "
             + "try again, or use another node"
     }
@@ -90,6 +93,7 @@ extension Node: ClusterView {
 
     package func changeKeys(_ change: KeyChange) async throws -> [KeyView] {
         try await peers.keys.change(change)
+        await settingsCopy?.sync()
         return await peers.keys.view
     }
 

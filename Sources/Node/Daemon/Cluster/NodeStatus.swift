@@ -24,7 +24,7 @@ internal import Worker
 
 /// Describes this node and its members, for `peerbuild status`, `whoami` and the dashboard.
 struct NodeStatus: Sendable {
-    let settings: NodeConfiguration
+    let findings: ClusterFindings
     let stores: NodeStores
     let peers: PeerNetwork
     let builds: BuildController
@@ -39,6 +39,8 @@ struct NodeStatus: Sendable {
     let bucket: BucketService?
     /// Fulfilled once the node has made them.
     let components = Promise<[any NodeComponent]>()
+
+    private var settings: NodeConfiguration { findings.settings.live.current.configuration }
 
     /// The number of entries in each table that has a fixed limit.
     func stateUsage() async -> [StateLimit: Int] {
@@ -60,6 +62,7 @@ struct NodeStatus: Sendable {
         let keySet = await peers.keys.keySet
         let (all, now) = await peers.cluster.membersNow
         let (stalls, isNearLimit) = (peers.cluster.stalls, await !nearLimits().isEmpty)
+        let differing: Set<PeerID> = Set(findings.reports.differences.map(\.id))
         return all.map { member in
             var view = MemberView()
             view.name = member.name
@@ -84,6 +87,7 @@ struct NodeStatus: Sendable {
             view.diskFree = member.load.diskFree
             view.conditions = Self.conditions(of: member, keySet: view.isSelf ? member.load.keySet : keySet)
             if member.isUp, stalls.blames(member) { view.conditions.append("transfers-stall") }
+            if differing.contains(member.id) { view.conditions.append("settings-differ") }
             if view.isSelf {
                 view.running = UInt32(clamping: current.running)
                 view.queued = UInt32(clamping: current.queued)
@@ -175,7 +179,8 @@ struct NodeStatus: Sendable {
         view.counters["seedsUnresolved"] = await peers.seeds.failures
         view.counters["cacheMap.digestsBehind"] = UInt64(await digests.digestsBehind(cluster.membersNow.0))
         view.counters["mdns.malformed"] = await peers.discovery?.malformed ?? 0
-        view.warnings = await cluster.warnings
+        view.warnings = await cluster.warnings + findings.warnings(seesAll: viewer.seesAll)
+        view.notes = findings.notes
         view.warnings += bucket?.problems.map { "node \(settings.name): \($0)" } ?? []
         view.warnings += await nearLimits().map { limit, count in
             "node \(settings.name): \(limit.rawValue) has \(count) of \(limit.capacity) entries; at the limit, \(limit.effect)"
@@ -233,6 +238,9 @@ extension NodeStatus: DashboardSource {
         line.add("drain", drain.admissionGate.refusal == nil ? nil : drain.lastProgress.withLock { $0 })
         line.add("bucket", bucket.map { BucketService.summary(of: $0.counters) })
         var warnings = await peers.cluster.warnings + (bucket?.problems.map(\.description) ?? [])
+        let differences: [String] = findings.reports.ownDifferences
+        if !differences.isEmpty { warnings.append(ClusterFindings.difference(in: differences).message) }
+        if findings.settings.refusal != nil { warnings.insert("cannot use the cluster's settings; see its log", at: 0) }
         if let lack = health.missing { warnings.insert("cannot run steps: \(lack)", at: 0) }
         line.add("warnings", texts: Array(warnings.prefix(Self.shownWarningsMax)))
         return line

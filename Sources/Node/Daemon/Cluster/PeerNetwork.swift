@@ -50,7 +50,9 @@ struct PeerNetwork: Sendable {
     ) async throws {
         links = try PeerLinks(configuration: Self.linkConfiguration(settings, root), logger: logger)
         let bound = try await links.start()
-        let advertised = Self.advertised(settings, bound)
+        let snapshotFile = MemberSnapshotFile(path: root.path + "/members.json", logger: logger)
+        remembered = snapshotFile.load()
+        let advertised = Self.advertised(settings, bound, remembered: remembered)
         guard let address = advertised.first else {
             await links.stop()
             throw NodeError.nothingToAdvertise(bound)
@@ -58,7 +60,6 @@ struct PeerNetwork: Sendable {
         self.address = address
         boundPort = bound.port
         let origin = ContinuousClock.now
-        let snapshotFile = MemberSnapshotFile(path: root.path + "/members.json", logger: logger)
         seeds = SeedResolver(seeds: settings.cluster.join, links: links, logger: logger)
         announcedAddresses = HostNetwork.routableAddresses()
         var gossip = GossipConfiguration()
@@ -70,7 +71,6 @@ struct PeerNetwork: Sendable {
             omittedAddresses: PortBlocker.listenerLabel(
                 settings, boundPort: boundPort, advertised: advertised, addresses: announcedAddresses
             ).write(to: &metadata), logger)
-        remembered = snapshotFile.load()
         let membership = try Membership(
             configuration: gossip, id: root.selfID, bootID: root.bootID, metadata: metadata,
             remembered: remembered, random: SplitMix64(seed: settings.process.randomSeed), now: .zero)
@@ -132,12 +132,16 @@ struct PeerNetwork: Sendable {
     /// Returns the addresses to advertise, the preferred one first.
     ///
     /// Empty if none can be found.
-    private static func advertised(_ settings: NodeConfiguration, _ bound: PeerAddress) -> [PeerAddress] {
+    private static func advertised(
+        _ settings: NodeConfiguration, _ bound: PeerAddress, remembered: [MemberSnapshot]
+    ) -> [PeerAddress] {
         let given = settings.cluster.advertise.prefix(NodeConfiguration.advertiseMax).map {
             PeerAddress(host: $0.host, port: $0.port == 0 ? bound.port : $0.port)
         }
         guard given.isEmpty else { return given }
-        let seeds: [PeerAddress] = settings.cluster.join.compactMap { PeerAddress($0) }
+        var seeds: [PeerAddress] = settings.cluster.join.compactMap { PeerAddress($0) }
+        // A node that has joined with a token has no seeds, whose route would show the network of its cluster.
+        if settings.cluster.isEnrolled { seeds += remembered.map(\.address).filter { !$0.isLoopback } }
         let found: [PeerAddress] = PeerAddress.reachable(at: bound, seeds: seeds)
         // Many firewalls and CNI plugins admit peers only by IPv4, so 0.0.0.0 advertises IPv6 only if it is the best.
         let prefersIPv4: Bool = settings.cluster.bind.host == "0.0.0.0" && found.first?.host.contains(":") == false

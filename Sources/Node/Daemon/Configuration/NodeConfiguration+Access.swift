@@ -86,6 +86,9 @@ extension NodeConfiguration {
         Setting(
             \.issuer.authority, .optional(.path), .file, key: "ca", help: "CA certificate of the issuer's server"),
         Setting(
+            \.issuer.authorityText, .optional(.certificates), .file, key: "ca-pem",
+            help: "Like ca, but the certificate's text"),
+        Setting(
             \.issuer.tokenFile, .optional(.path), .file, key: "token-file",
             help: "File with a bearer token for the requests to the issuer"),
     ]

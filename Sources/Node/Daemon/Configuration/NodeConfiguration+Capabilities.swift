@@ -20,16 +20,19 @@ extension NodeConfiguration {
     }
 
     /// Whether the node has the label of `--untrusted-nodes`.
-    var isUntrustedNode: Bool { worker.labels.contains { "\($0)=\($1)" == scopes.untrustedNodes?.flag } }
+    var isUntrustedNode: Bool { scopes.reserves(nodeWith: worker.labels) }
 
     /// Returns the capabilities of a node with this configuration, including those that it detects.
-    func capabilities(of id: PeerID, steps: ContainerExecutor) -> LocalCapabilities {
+    func capabilities(of id: PeerID, steps: ContainerExecutor, following service: SettingsService) -> LocalCapabilities
+    {
         var nativeFirst = worker.platforms
         if let native = nativeFirst.firstIndex(of: .host) { nativeFirst.swapAt(0, native) }
         var node = NodeInfo(peer: id, platforms: nativeFirst, slots: worker.slots)
         node.name = name
         node.labels = worker.labels
         node.capabilities = configuredCapabilities
-        return LocalCapabilities(node, devices: CDIDeviceCache(devices), steps: steps, scopes: scopes)
+        return LocalCapabilities(node, devices: CDIDeviceCache(devices), steps: steps, scopes: service.live.scopes) {
+            await service.fetch($0)
+        }
     }
 }

@@ -9,23 +9,31 @@ internal import Logging
 internal import OCI
 internal import Registry
 internal import Scheduler
+internal import Wire
 internal import Worker
 
 /// The settings of a node's components, as far as they are derived from several of its own.
 extension NodeConfiguration {
     /// Steps, sources, exporters and remote caches all take their limits from the registry client.
-    func registryConfiguration(boundPort: UInt16, memberPorts: MemberPorts) -> RegistryConfiguration {
+    func registryConfiguration(boundPort: UInt16, memberPorts: MemberPorts, live: LiveSettings) -> RegistryConfiguration
+    {
         var limits = httpLimits
         limits.egress = EgressPolicy(
             allowsMetadata: worker.allowsCloudMetadata, ownPorts: PortBlocker.ownPorts(self, boundPort: boundPort))
         var configuration = RegistryConfiguration(hosts: registries, limits: limits)
-        configuration.allowsNodeCredentials = { [scopes] in scopes.allowsNodeCredentials(in: $0) }
-        configuration.egressRules = { [scopes] in scopes.egressRules(of: $0) }
+        configuration.rules = { scope, id in
+            let effective: NodeConfiguration = (live.snapshot(id) ?? live.current).configuration
+            return RegistryConfiguration.Rules(
+                hosts: effective.registries, allowsNodeCredentials: effective.scopes.allowsNodeCredentials(in: scope),
+                egress: effective.scopes.egressRules(of: scope))
+        }
         configuration.memberPorts = memberPorts
         return configuration
     }
 
-    func stepConfiguration(registry: RegistryClient, logger: Logger) -> ContainerExecutorConfiguration {
+    func stepConfiguration(
+        registry: RegistryClient, scopes: LiveSetting<ScopePolicies>, logger: Logger
+    ) -> ContainerExecutorConfiguration {
         var configuration = ContainerExecutorConfiguration(root: root)
         configuration.runtimePath = worker.runtimePath
         configuration.forbidsNewPrivileges = worker.forbidsNewPrivileges
@@ -45,7 +53,7 @@ extension NodeConfiguration {
             logger.warning("--no-process-sandbox has no effect on a node that runs as root")
         }
         configuration.limits = stepLimits
-        configuration.account = { [scopes] in scopes.account(of: $0) }
+        configuration.account = { scopes.current.account(of: $0) }
         configuration.warn = { logger.warning("\($0)") }
         return configuration
     }
@@ -93,11 +101,53 @@ extension NodeConfiguration {
         guard var address = httpAddress(advertising: peerAddress) else { return nil }
         guard process.httpHasTLS else { return process.isInContainer ? nil : ("http://\(address)", false) }
         if !process.certifiedHosts.contains(address.host) {
-            let label = String(name.prefix { $0 != "." })
-            let names = process.certifiedHosts.map { $0.hasPrefix("*.") ? label + String($0.dropFirst()) : $0 }
-            guard let certified = names.first(where: { $0.prefix { $0 != "." } == label }) else { return nil }
+            guard let certified = certifiedName else { return nil }
             address.host = certified
         }
         return ("https://\(address)", false)
+    }
+
+    /// The DNS name in the node's certificate that starts with the node's name.
+    private var certifiedName: String? {
+        let label = String(name.prefix { $0 != "." })
+        let names = process.certifiedHosts.map { $0.hasPrefix("*.") ? label + String($0.dropFirst()) : $0 }
+        return names.first { $0.prefix { $0 != "." } == label }
+    }
+
+    /// Returns the addresses under which other machines reach a port of this node, and no other node's.
+    private func ownAddresses(of port: PeerAddress, advertising peerAddress: PeerAddress) -> [PeerAddress] {
+        guard !port.isLoopback || peerAddress.isLoopback else { return [] }
+        let isWildcard: Bool = port.host == "0.0.0.0" || port.host == "::"
+        var hosts: [String] = [isWildcard ? peerAddress.host : port.host]
+        if api.tlsCertificate != nil {
+            // Other certificates than those of a signer may be shared, and have the names of all nodes.
+            let names: [String] =
+                cluster.isEnrolled
+                ? process.certifiedHosts.filter { !$0.hasPrefix("*") } : [certifiedName].compactMap(\.self)
+            let leadHere: Bool = hosts == [peerAddress.host]
+            hosts =
+                (leadHere ? names : [])
+                + hosts.filter { process.certifiedHosts.contains($0) && !(leadHere && names.contains($0)) }
+        }
+        return hosts.map { PeerAddress(host: $0, port: port.port) }
+    }
+
+    /// Returns the addresses of the client API for other machines, the preferred one first.
+    func clientAddresses(listening: [APIAddress], advertising peerAddress: PeerAddress) -> [String] {
+        listening.flatMap { address -> [String] in
+            guard case .tcp(let host, let port) = address else { return [] }
+            return ownAddresses(of: PeerAddress(host: host, port: port), advertising: peerAddress).map { "tcp://\($0)" }
+        }
+    }
+
+    /// Returns the URLs at which machines redeem join tokens; none without the CA's key or without TLS.
+    func joinURLs(advertising peerAddress: PeerAddress) -> [String] {
+        guard login.authorityKey != nil, process.httpHasTLS, let port = process.httpAddress else { return [] }
+        return ownAddresses(of: port, advertising: peerAddress).map { "https://\($0)" }
+    }
+
+    /// The address that a node with this configuration has for its peers; nil if the machine has none.
+    package var ownHost: String? {
+        (cluster.advertise + PeerAddress.reachable(at: cluster.bind, seeds: [])).first?.host
     }
 }

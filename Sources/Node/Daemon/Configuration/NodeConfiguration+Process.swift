@@ -32,6 +32,14 @@ extension NodeConfiguration {
         package var changedFiles: @Sendable () -> [String] = { [] }
         /// Nil without `login.authorityKey`.
         package var signCertificate: CertificateSigner?
+        /// Nil without `login.authorityKey`.
+        package var nodeIssuer: (any NodeCertificateIssuer)?
+        /// Returns the lifetimes of the certificates in a PEM file.
+        package var certificateLifetimes: @Sendable (_ path: String) -> [CertificateLifetime] = { _ in [] }
+        /// Parses a text of the cluster's settings, and returns its errors.
+        package var parseSettings: @Sendable (String) -> (document: SettingsDocument, problems: [String]) = { _ in
+            (SettingsDocument(), ["this program cannot read the cluster's settings"])
+        }
         /// Whether `api.tlsCA` has a CA that `peerbuild cert init` did not make.
         package var trustsExternalCA = false
         /// Checks the certificates of the client API and of registries, for `peerbuild doctor`.

@@ -15,6 +15,18 @@ extension NodeConfiguration {
             + "none; add that CA, or remove the rules and use --role and --scope of `peerbuild cert issue`"
     }
 
+    /// The problems of a node's own settings together with those of its cluster; it needs `process`.
+    var conflicts: [String] {
+        var found: [String] = restrictionProblems + [externalAuthorityProblem].compactMap(\.self)
+        if let issuer = login.issuer, login.signInRules.isEmpty {
+            found.append("login.issuer needs a [[login.rule]] with the provider oidc and the issuer \(issuer); add one")
+        }
+        if cluster.isEnrolled, login.authorityKey != nil, isUntrustedNode {
+            found.append("a signer must not run untrusted builds; remove its label, or change cluster.untrusted-nodes")
+        }
+        return found
+    }
+
     private var roleProblems: [String] {
         guard roles != RoleMapping(), !api.authenticatesClients, !api.tcpAddresses.isEmpty else { return [] }
         return [

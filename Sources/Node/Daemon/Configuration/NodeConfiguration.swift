@@ -170,6 +170,9 @@ package struct NodeConfiguration: Sendable {
         package var name = "default"
         package var keyFile: String?
         package var keyGracePeriod = day
+        package var certificateTTL: Duration = day * 30
+        /// Whether `peerbuild join` or `init --signer` has put keys and a certificate into the root directory.
+        package var isEnrolled: Bool = false
         package var bind = PeerAddress(host: "127.0.0.1", port: 7946)
         package var advertise: [PeerAddress] = []
         package var join: [String] = []
@@ -182,6 +185,9 @@ package struct NodeConfiguration: Sendable {
         package var mapBudget = 64_000
         package var transferRateLimit: Int?
         package var servedTransfersMax = WireLimits.servedBulkMax
+
+        /// Whether the node has the key of a cluster, and not only that of its account.
+        package var hasKey: Bool { keyFile != nil || isEnrolled }
 
         fileprivate static let settings: [NodeSetting] = [
             Setting(
@@ -217,6 +223,11 @@ package struct NodeConfiguration: Sendable {
             Setting(
                 \.cluster.keyGracePeriod, .duration(max: day * 7), .flag("key-grace"), key: "cluster.key-grace",
                 help: "Time for which a retired cluster key still admits former members"),
+            Setting(
+                \.cluster.certificateTTL, .duration(min: .seconds(10), max: day * 365), .file,
+                key: "cluster.certificate-ttl",
+                help:
+                    "Lifetime of the certificates of nodes that join with a token; they renew them after a third of it"),
             Setting(
                 \.cluster.replicatesContexts, .boolean, .variable("PEERBUILD_CONTEXT_COPIES"),
                 key: "cluster.context-copies",
@@ -427,6 +438,9 @@ package struct NodeConfiguration: Sendable {
             default: "only for localhost"),
         Setting(\.insecure, .boolean, .file, key: "insecure", help: "Skip the verification of the TLS certificate"),
         Setting(\.ca, .list(.path), .file, key: "ca", help: "CA certificates to trust in addition to the system's"),
+        Setting(
+            \.authorityText, .optional(.certificates), .file, key: "ca-pem", help: "Like ca, but the certificates' text"
+        ),
         Setting(
             \.tlsDirectories, .list(.path), .file, key: "tlsconfigdir",
             help: "Directories of CA and client certificates, in the layout of Docker's certs.d"),

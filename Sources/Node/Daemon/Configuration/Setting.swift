@@ -33,6 +33,8 @@ package struct Setting<Root: Sendable>: Sendable {
     package let assign: @Sendable ([String], inout Root) -> [String]
     /// Formats the current value: no text if it is unset, and one for each element of a list.
     package let texts: @Sendable (Root) -> [String]
+    /// Copies the value, also an unset one, from the first root to the second.
+    let copy: @Sendable (Root, inout Root) -> Void
 
     init<Value>(
         _ property: any WritableKeyPath<Root, Value> & Sendable, _ type: SettingType<Value>, _ source: Source,
@@ -63,6 +65,7 @@ package struct Setting<Root: Sendable>: Sendable {
             return invalid
         }
         texts = { type.format($0[keyPath: property]) }
+        copy = { $1[keyPath: property] = $0[keyPath: property] }
     }
 
     /// Describes the default for help texts, given a value of `Root` in which nothing is set.
@@ -95,6 +98,8 @@ package struct SettingSyntax: Sendable {
     package var mayHaveCommas: Bool = false
 
     package var isList: Bool { kind == .list || kind == .table }
+    /// Whether it names a file, and so belongs to one machine.
+    package var isPath: Bool { name == "path" }
 
     /// Returns the items in the texts of flags, of a variable or of a TOML string; a single value stays whole.
     package func items(in texts: [String], isVariable: Bool = false) -> [String] {

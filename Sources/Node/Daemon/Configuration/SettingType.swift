@@ -197,6 +197,13 @@ extension SettingType<String> {
         }
     }
 
+    static var certificates: Self {
+        .string("pem", "the text of certificates in PEM form, without a key") {
+            $0.contains("-----BEGIN CERTIFICATE-----") && $0.contains("-----END CERTIFICATE-----")
+                && !$0.contains("PRIVATE KEY")
+        }
+    }
+
     static var secureURL: Self { .string("url", "a URL with https") { IssuerKeys.isSecure($0) } }
 
     /// An image repository, stored with its full name and without a tag.

@@ -35,11 +35,24 @@ extension Doctor {
                     remedy: "compare `peerbuild keys list` on both; this is normal for some seconds during a rotation"))
         } else if !findings.contains(where: { $0.check == .key }) {
             let message =
-                settings.process.keys != nil
+                settings.process.keys != nil || settings.cluster.isEnrolled
                 ? "the cluster key is loaded" : "no key file: only this account's nodes on this machine can join"
             findings.append(Finding(.ok, .key, message))
         }
-        return findings
+        return findings + [diagnoseKeyFile()].compactMap(\.self)
+    }
+
+    /// Nodes never rewrite a key file, which they may share or mount read-only.
+    private func diagnoseKeyFile() -> Finding? {
+        guard let path = settings.cluster.keyFile, let stored = try? ClusterKeyRing(file: path),
+            !stored.keys.contains(where: { $0.fingerprint == peers.keys.ring.primary.fingerprint })
+        else { return nil }
+        return Finding(
+            .warning, .key,
+            "the key file \(path) is stale: this node can restart, but a new machine cannot join with it",
+            remedy:
+                "replace it with the file of `peerbuild keys rotate --out FILE`, or add machines with `peerbuild token create`"
+        )
     }
 
     // MARK: Seeds

@@ -53,14 +53,16 @@ final class Doctor: NodeComponent {
     private let steps: ContainerExecutor
     private let bucket: BucketService?
     private let signIns: SignInService
+    private let cluster: ClusterFindings
     /// The latest UDP probes of each member.
     let probes = Mutex<[PeerID: (id: UInt8, bytes: Int)]>([:])
     let nextProbe = Atomic<UInt8>(0)
 
     init(
         _ settings: NodeConfiguration, peers: PeerNetwork, health: RuntimeHealth, steps: ContainerExecutor,
-        bucket: BucketService?, signIns: SignInService
+        bucket: BucketService?, signIns: SignInService, cluster: ClusterFindings
     ) {
+        self.cluster = cluster
         self.settings = settings
         self.peers = peers
         self.health = health
@@ -77,6 +79,10 @@ final class Doctor: NodeComponent {
         findings += await own
         // Run this last, because lost packets stall the link that the checks above need.
         findings += await Self.collect(members) { await self.diagnoseLargePackets(to: $0) }
+        await cluster.reports.catchUp()
+        findings += (cluster.ofSettings(seesAll: true) + cluster.ofSigners).map {
+            $0.node.isEmpty ? $0.at(settings.name) : $0
+        }
         let all = await peers.cluster.allMembers
         for member in all where member.state == .dead && !all.contains(where: { $0.isUp && $0.name == member.name }) {
             let remedy = "if it should run: start it, allow TCP and UDP to and from that address, and run doctor there"
@@ -106,7 +112,8 @@ final class Doctor: NodeComponent {
         let members = peers.cluster.upPeers
         let signs = members.contains { $0.metadata.capabilities.contains(.login) }
         let isJoining = members.isEmpty && !settings.cluster.join.isEmpty
-        return (findings + settings.warnings(clusterSignsLogins: isJoining ? nil : signs)).map { $0.at(settings.name) }
+        findings += cluster.settings.live.current.configuration.warnings(clusterSignsLogins: isJoining ? nil : signs)
+        return findings.map { $0.at(settings.name) }
     }
 
     /// Runs the self-test, which needs the disk, overlayfs, cgroups and the runtime.

@@ -17,7 +17,10 @@ extension NodeConfiguration {
 
     typealias Warning = (applies: Bool, message: String, remedy: String)
 
-    private var usesLogins: Bool { login.authorityKey != nil || login.guestScope != nil || !login.rules.isEmpty }
+    private var usesLogins: Bool {
+        // A signer may have the CA's key only for the certificates of nodes.
+        (login.authorityKey != nil && !cluster.isEnrolled) || login.guestScope != nil || !login.rules.isEmpty
+    }
 
     /// What is at risk on this node, if it runs the programs of one of these scopes.
     private func nodeWarnings(_ untrusted: [CacheScope]) -> [Warning] {
@@ -118,7 +121,7 @@ extension NodeConfiguration {
     /// The reasons why no client can log in at this node.
     private func loginWarnings(_ clusterSignsLogins: Bool?) -> [Warning] {
         guard usesLogins else { return [] }
-        let mayHavePeers: Bool = cluster.keyFile != nil || !cluster.join.isEmpty
+        let mayHavePeers: Bool = cluster.hasKey || !cluster.join.isEmpty
         let hasSigner = login.authorityKey != nil || clusterSignsLogins ?? mayHavePeers
         let unreachable = "no client can log in at this node, because"
         let address = http.address.requested

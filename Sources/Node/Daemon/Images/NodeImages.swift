@@ -11,6 +11,7 @@ internal import Tasks
 /// The saved images, for the client API.
 struct NodeImages: SavedImageBackend {
     let settings: NodeConfiguration
+    let scopes: LiveSetting<ScopePolicies>
     let service: SavedImageService
     let savedBlobs: SavedBlobs
     let pusher: SavedImagePush
@@ -35,7 +36,7 @@ struct NodeImages: SavedImageBackend {
                 try await pusher.push(push, progress: progress)
             }
         }
-        guard let timeout = ScopeLimits(of: push.clientScope, in: settings.scopes).buildTimeout else {
+        guard let timeout = ScopeLimits(of: push.clientScope, in: scopes.current).buildTimeout else {
             return try await run()
         }
         guard try await withTimeout(timeout, run) != nil else {

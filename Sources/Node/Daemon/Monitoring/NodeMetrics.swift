@@ -33,6 +33,10 @@ struct NodeMetrics: Sendable {
                 "peerbuild_tls_certificate_expiry_timestamp_seconds",
                 "Unix time at which the TLS certificate in use expires.", expiry)
         }
+        let differences: [(String, UInt64)] = node.status.findings.reports.ownDifferences.map { ($0, 1) }
+        text.add(
+            "peerbuild_setting_differs", "1 for each key in which this node differs from most others.", by: "key",
+            Dictionary(uniqueKeysWithValues: differences))
         Self.addSavings(meters, counters, to: &text)
         addDisk(sizes, meters, to: &text)
         Self.addSavedImages(node.savedImages.usage, to: &text)

@@ -48,15 +48,22 @@ package struct Routes: Sendable {
         switch request.path {
         case "/livez": return .text("ok")
         case "/readyz" where node.admissionGate.refusal != nil: return .text("draining", status: 503)
+        case "/readyz" where node.settingsService.refusal != nil: return .text("cannot use the settings", status: 503)
         case "/readyz": return node.isJoining ? .text("joining", status: 503) : .text("ok")
         case "/api/v1/load": return await node.loadResponse(query: request.query)
         case AccessRules.loginPath where node.settings.process.httpHasTLS:
+            // A node that starts could otherwise apply rules that the cluster has replaced.
+            if let refusal = await node.waitForRevocations() { return .text(refusal, status: 503) }
             return await node.logins.respond(request)
         case AccessRules.signInPath where node.settings.process.httpHasTLS:
             // A node that starts could otherwise admit a revoked person, or a code that was used.
             if let refusal = await node.waitForRevocations() { return .text(refusal, status: 503) }
             return await node.signIns.respond(request)
-        case AccessRules.loginPath, AccessRules.signInPath:
+        case AccessRules.joinPath where node.settings.process.httpHasTLS:
+            // A node that starts could otherwise admit a revoked token, or give away a key that was replaced.
+            if let refusal = await node.waitForRevocations() { return .text(refusal, status: 503) }
+            return await node.joins.respond(request)
+        case AccessRules.loginPath, AccessRules.signInPath, AccessRules.joinPath:
             return .text("a login needs TLS; start the node with --http HOST:PORT and the --tls flags", status: 403)
         case "/metrics": return await metrics.response(for: viewer)
         default:

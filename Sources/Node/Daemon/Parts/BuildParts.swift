@@ -11,6 +11,7 @@ internal import History
 internal import ImageSource
 internal import Interfaces
 internal import OCI
+internal import Provenance
 internal import Worker
 
 /// The parts of a node that coordinate and record the builds of its own clients.
@@ -24,7 +25,7 @@ struct BuildParts: Sendable {
     let history: ClusterHistory
 
     init(_ base: ClusterParts, _ cache: CacheParts, _ sources: SourceParts, _ steps: StepParts) async throws {
-        let (settings, cluster, scopes) = (base.settings, base.cluster, base.settings.scopes)
+        let (settings, cluster, scopes) = (base.settings, base.cluster, base.live.scopes)
         scheduler = SchedulerShell(executor: steps.executor, dialer: cluster, clock: cluster.clock)
         dispatcher = Dispatcher(
             scheduler: scheduler, executor: steps.executor, placementTimeout: settings.cluster.placementTimeout,
@@ -37,11 +38,19 @@ struct BuildParts: Sendable {
             dispatcher: dispatcher, metadata: metadata, contexts: sources.contexts, contents: contents,
             records: cache.records, disk: cache.disk, leases: cache.leases, users: cache.resultUsers, policies: scopes,
             mounts: steps.mounts)
+        let provenanceFields: CustomProvenanceFields = try ProvenanceFieldFiles.read(settings.provenanceDirectory)
+        let buildSettings: LiveSetting<Coordinator.Settings> = base.live.setting { snapshot in
+            let effective: NodeConfiguration = snapshot.configuration
+            var result: Coordinator.Settings = Coordinator.Settings(
+                platforms: effective.worker.platforms, provenanceFields: provenanceFields,
+                frontends: effective.frontends, scopes: effective.scopes)
+            result.id = snapshot.id
+            result.cacheTTL = effective.cacheTTL
+            result.defaultPlatform = snapshot.document.values.worker.defaultPlatform
+            return result
+        }
         let coordinator = Coordinator(
-            .init(
-                platforms: settings.worker.platforms,
-                provenanceFields: try ProvenanceFieldFiles.read(settings.provenanceDirectory),
-                frontends: settings.frontends, scopes: scopes),
+            buildSettings.current,
             dialer: cluster, solver: solver, fetcher: cache.fetcher, exports: sources.exports, metadata: metadata,
             savedImages: sources.saved,
             containers: ContainerHost(
@@ -58,7 +67,8 @@ struct BuildParts: Sendable {
             worker: settings.workerDescription(id: base.root.selfID), defaultPlatform: defaultPlatform,
             checkpointed: settings.cluster.replicatesContexts ? (base.stores, steps.mounts) : nil,
             observer: shownBuilds, usage: base.counters.scopes, jobs: base.jobs,
-            cacheTTLs: { scope in [settings.cacheTTL] + scopes.applying(to: scope).map(\.policy.cacheTTL) }
+            settings: buildSettings,
+            catchUpWithSettings: { [service = base.settingsService] in try await service.catchUpForBuild() }
         ) { [listing = CDIDeviceCache(settings.devices)] in
             listing.devices.map {
                 WorkerDescription.Device(name: $0.name, annotations: $0.annotations, isAllowed: $0.isAllowed)
@@ -70,7 +80,7 @@ struct BuildParts: Sendable {
     private static func openHistory(_ base: ClusterParts, _ cache: CacheParts) throws -> ClusterHistory {
         let (stores, blobs) = (base.stores, cache.blobFetcher)
         var limits = base.settings.history
-        limits.scopes = base.settings.scopes
+        limits.scopes = base.live.scopes
         limits.fit(inCacheOf: cache.disk.capacity)
         let store = try HistoryStore(root: stores.root + "/history", limits: limits, logger: base.logger) {
             stores.corruption.record(.blob, $0)

@@ -38,7 +38,7 @@ struct CacheParts: Sendable {
             bucket: bucket, dialer: base.cluster, rootMembers: base.rootMembers, counters: base.counters,
             logger: logger)
         disk = GarbageCollector(
-            settings.disk, at: stores.root, logger: logger, meters: base.counters.meters, scopes: settings.scopes,
+            settings.disk, at: stores.root, logger: logger, meters: base.counters.meters, scopes: base.live.scopes,
             layerBytes: { stores.snapshots.totals.bytes }, disk: { FileSystem.space(at: stores.root) },
             inodes: { FileSystem.inodes(at: stores.root) })
         integrity = try StoreIntegrity(

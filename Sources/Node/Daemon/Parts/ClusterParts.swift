@@ -3,6 +3,7 @@ internal import ClusterCache
 internal import ClusterKeys
 internal import ClusterModel
 internal import Execution
+internal import Gossip
 internal import Interfaces
 internal import Logging
 internal import Login
@@ -11,7 +12,9 @@ internal import Worker
 
 /// The first parts of a node: its root directory, its links to peers, and who may use it.
 struct ClusterParts: Sendable {
+    /// The node's own configuration; `live` has what the cluster's settings can change.
     let settings: NodeConfiguration
+    let live: LiveSettings
     let logger: Logger
     let jobs = TaskRegistry()
     let counters = RuntimeCounters()
@@ -19,6 +22,9 @@ struct ClusterParts: Sendable {
     let loadRequests = LatestValue<Void>()
     let root: NodeRoot
     let peers: PeerNetwork
+    let settingsService: SettingsService
+    let reports: NodeReports
+    let removal: NodeRemoval
     let claims: ClaimServer
     let claimClient: ClaimClient
     /// Nil without seeds.
@@ -32,7 +38,8 @@ struct ClusterParts: Sendable {
     var cluster: ClusterShell { peers.cluster }
 
     /// Opens the root directory, cleans up after a crash, and binds the peer port.
-    init(_ settings: NodeConfiguration, logger: Logger) async throws {
+    init(_ settings: NodeConfiguration, live: LiveSettings, logger: Logger) async throws {
+        self.live = live
         self.settings = settings
         self.logger = logger
         try FormerRevocationList.refuse(in: settings.root)
@@ -41,6 +48,18 @@ struct ClusterParts: Sendable {
             loadRequests.put(())
         }
         let cluster = peers.cluster
+        let reportRequests: LatestValue<Void> = LatestValue()
+        settingsService = try SettingsService(live, maps: peers.maps, cluster: cluster, logger: logger) {
+            [loadRequests] in
+            reportRequests.put(())
+            loadRequests.put(())
+        }
+        // Peers give credentials to a node without this mark, so the first announcement must have it.
+        if live.current.configuration.isUntrustedNode {
+            await cluster.announce { $0.capabilities.formUnion(.untrusted) }
+        }
+        reports = try NodeReports(live, peers: peers, requests: reportRequests)
+        removal = try await NodeRemoval(maps: peers.maps, cluster: cluster, keys: peers.keys, logger: logger)
         claims = ClaimServer { await cluster.waitAfterPause() }
         claimClient = ClaimClient(claimServer: claims, dialer: cluster, logger: logger)
         seedTimeout = settings.cluster.join.isEmpty ? nil : settings.cluster.seedTimeout
@@ -51,7 +70,7 @@ struct ClusterParts: Sendable {
             maps: peers.maps, authenticatesClients: settings.api.authenticatesClients,
             seedTimeout: seedTimeout ?? .zero, remembersPeers: !peers.remembered.isEmpty, logger: logger)
         logins = LoginService(
-            settings.login, policies: settings.scopes, sign: settings.process.signCertificate,
+            live.setting { $0.configuration.login }, policies: live.scopes, sign: settings.process.signCertificate,
             dialer: cluster,
             isRevoked: { [revoked] in revoked.revokes($0) }, jobs: jobs, logger: logger)
         signIns = try SignInService(

@@ -31,7 +31,8 @@ struct SourceParts: Sendable {
     init(_ base: ClusterParts, _ cache: CacheParts) throws {
         let (settings, stores, peers, logger) = (base.settings, base.stores, base.peers, base.logger)
         savedImages = try SavedImageService(
-            settings.savedImages, scopes: settings.scopes, stores: stores, cluster: base.cluster, maps: peers.maps,
+            base.live.setting { $0.configuration.savedImages }, scopes: base.live.scopes, stores: stores,
+            cluster: base.cluster, maps: peers.maps,
             fetcher: cache.fetcher, disk: cache.disk, invalidations: cache.invalidations, logger: logger)
         savedBlobs = SavedBlobs(fetcher: cache.blobFetcher, disk: cache.disk, jobs: base.jobs)
         saved = SavedImageClient(
@@ -39,7 +40,8 @@ struct SourceParts: Sendable {
             images: savedImages, reader: savedBlobs)
         let resolutions = ResolutionCache()
         registry = RegistryClient(
-            configuration: settings.registryConfiguration(boundPort: peers.boundPort, memberPorts: memberPorts),
+            configuration: settings.registryConfiguration(
+                boundPort: peers.boundPort, memberPorts: memberPorts, live: base.live),
             logger: logger)
         blobServer = BlobServer(fetcher: cache.blobFetcher, registry: registry, disk: cache.disk)
         sharing = ImageShare(fetcher: cache.blobFetcher, registry: registry, resolutions: resolutions, jobs: base.jobs)
@@ -54,7 +56,7 @@ struct SourceParts: Sendable {
         contexts = try LocalSources(
             root: stores.root + "/contexts", snapshots: stores.snapshots,
             cluster: .init(replicator: contextReplicator, usesReplicas: settings.cluster.replicatesContexts),
-            integrity: cache.integrity, scopes: settings.scopes,
+            integrity: cache.integrity, scopes: base.live.scopes,
             revocation: { [invalidations = cache.invalidations] in invalidations.table.revocationGeneration(in: $0) })
         exports = PeerExportService(
             runner: ExportRunner(

@@ -28,12 +28,13 @@ struct StepParts: Sendable {
 
     init(_ base: ClusterParts, _ cache: CacheParts, _ sources: SourceParts) throws {
         let (settings, stores, cluster, logger) = (base.settings, base.stores, base.cluster, base.logger)
-        let stepSettings = settings.stepConfiguration(registry: sources.registry, logger: logger)
+        let stepSettings = settings.stepConfiguration(
+            registry: sources.registry, scopes: base.live.scopes, logger: logger)
         slots = Slots.ofSteps(
             count: settings.worker.slots, spare: settings.worker.spareSlots, lendsSlots: settings.worker.lendsSlots,
             in: stepSettings, clock: cluster.clock)
         var mountSettings = settings.mounts
-        mountSettings.scopes = settings.scopes
+        mountSettings.scopes = base.live.scopes
         mounts = try ClusterMounts(
             MountDirectories(root: stores.root, mountSettings, fetcher: cache.fetcher, disk: cache.disk), mountSettings,
             claims: base.claimClient, invalidations: cache.invalidations, maps: base.peers.maps,
@@ -44,9 +45,9 @@ struct StepParts: Sendable {
             snapshots: stores.snapshots, directory: stores.root + "/git", limits: sources.registry.limits(for:),
             memory: containers.limitGit(in:), blobPath: { stores.blobs.path(of: $0) })
         shares = NodeShares(
-            policies: settings.scopes, memoryBytes: Int(clamping: containers.machineMemoryBytes ?? 0),
+            policies: base.live.scopes, memoryBytes: Int(clamping: containers.machineMemoryBytes ?? 0),
             cpus: CPULimit.count)
-        capabilities = settings.capabilities(of: base.root.selfID, steps: containers)
+        capabilities = settings.capabilities(of: base.root.selfID, steps: containers, following: base.settingsService)
         probe = RuntimeProbe(steps: containers, snapshots: stores.snapshots)
         health = RuntimeHealth(probe: probe, jobs: base.jobs, logger: logger) { [requests = base.loadRequests] in
             requests.put(())

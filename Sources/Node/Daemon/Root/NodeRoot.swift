@@ -21,7 +21,7 @@ struct NodeRoot: Sendable {
     let bootID: UInt64
     let stores: NodeStores
     let ring: ClusterKeyRing
-    /// Nil without a key file.
+    /// Nil for a node that has only the key of its account.
     let ringFile: KeyRingFile?
 
     var path: String { stores.root }
@@ -49,17 +49,27 @@ struct NodeRoot: Sendable {
         stores = NodeStores(
             root: root, snapshots: snapshots, blobs: blobs, records: records, corruption: corruption)
         snapshots.setSizes(try stores.records.layerSizes())
-        guard settings.process.keys != nil || settings.cluster.bind.isLoopback else {
+        guard settings.process.keys != nil || settings.cluster.isEnrolled || settings.cluster.bind.isLoopback else {
             throw NodeError.publicBind(settings.cluster.bind)
         }
-        ringFile = try settings.process.keys.map {
-            try KeyRingFile.open(root + "/keyring", keyFile: $0, now: UInt64(settings.process.startSeconds))
-        }
+        ringFile = try Self.openKeyRing(settings)
         ring = try ringFile?.ring ?? ClusterKeyRing(primary: settings.process.accountKey ?? .generate())
         if let ringFile, ringFile.wasReplaced {
             logger.notice("the key file was replaced, so the keys that this node had before admit nobody")
         }
         RootMetadata(root: root).adopt(as: settings.name, layers: snapshots.totals.layers, logger)
+    }
+
+    private static func openKeyRing(_ settings: NodeConfiguration) throws -> KeyRingFile? {
+        let path: String = settings.root + "/keyring"
+        if let keys = settings.process.keys {
+            return try KeyRingFile.open(path, keyFile: keys, now: UInt64(settings.process.startSeconds))
+        }
+        guard settings.cluster.isEnrolled else { return nil }
+        guard let stored = try KeyRingFile.read(path) else {
+            throw NodeError.root(settings.root, "\(path) is missing; run `peerbuild join` with a new token")
+        }
+        return stored
     }
 
     /// Opens the record store.

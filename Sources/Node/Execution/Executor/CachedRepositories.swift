@@ -1,6 +1,7 @@
 package import Authorization
 internal import Cluster
 internal import ClusterCache
+package import ClusterModel
 internal import Files
 package import GitSource
 package import Interfaces
@@ -9,9 +10,9 @@ internal import Tasks
 /// The disk usage of the Git repositories that steps fetch into.
 package struct CachedRepositories: NodeComponent {
     private let store: RepositoryStore
-    private let policies: ScopePolicies
+    private let policies: LiveSetting<ScopePolicies>
 
-    package init(_ store: RepositoryStore, policies: ScopePolicies) {
+    package init(_ store: RepositoryStore, policies: LiveSetting<ScopePolicies>) {
         self.store = store
         self.policies = policies
     }
@@ -20,7 +21,7 @@ package struct CachedRepositories: NodeComponent {
         let repositories = await store.usage()
         return try await BlockingThread.run {
             repositories.compactMap {
-                CacheUsage($0.directory, id: $0.name, kind: "regular", isInUse: $0.isInUse, policies)
+                CacheUsage($0.directory, id: $0.name, kind: "regular", isInUse: $0.isInUse, policies.current)
             }
         }
     }

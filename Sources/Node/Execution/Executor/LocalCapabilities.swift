@@ -19,13 +19,19 @@ package final class LocalCapabilities: NodeComponent {
     private let configured: NodeInfo
     private let devices: CDIDeviceCache
     private let steps: ContainerExecutor
-    /// The node's own `[scope]` tables.
-    package let scopes: ScopePolicies
+    /// The `[scope]` tables that this node applies.
+    package let scopes: LiveSetting<ScopePolicies>
+    /// Gets a build's settings from the cluster, if this node lacks them.
+    let fetchSettings: @Sendable (SettingsID?) async -> Void
     private let detected = Mutex<(capabilities: NodeCapabilities, memory: NodeMemory?, at: ContinuousClock.Instant)?>(
         nil)
 
     /// `configured` has the node's id, name, labels, platforms and the entitlements that it allows.
-    package init(_ configured: NodeInfo, devices: CDIDeviceCache, steps: ContainerExecutor, scopes: ScopePolicies) {
+    package init(
+        _ configured: NodeInfo, devices: CDIDeviceCache, steps: ContainerExecutor, scopes: LiveSetting<ScopePolicies>,
+        fetchSettings: @escaping @Sendable (SettingsID?) async -> Void
+    ) {
+        self.fetchSettings = fetchSettings
         self.scopes = scopes
         self.configured = configured
         self.devices = devices
@@ -45,7 +51,7 @@ package final class LocalCapabilities: NodeComponent {
     package var entitlements: [Entitlement] { configured.capabilities.entitlements }
 
     /// Whether this node has the label of `--untrusted-nodes`.
-    package var isReservedForUntrusted: Bool { configured.capabilities.contains(.untrusted) }
+    package var isReservedForUntrusted: Bool { scopes.current.reserves(nodeWith: configured.labels) }
 
     /// The description of this node, without its load.
     package var node: NodeInfo {
@@ -57,6 +63,8 @@ package final class LocalCapabilities: NodeComponent {
             return fresh
         }
         node.capabilities.formUnion(current.capabilities)
+        node.capabilities.remove(.untrusted)
+        if isReservedForUntrusted { node.capabilities.insert(.untrusted) }
         node.memory = current.memory
         node.networkProblem = steps.networkProblem
         if node.networkProblem != nil { node.capabilities.insert(.noStepNetwork) }
@@ -98,8 +106,9 @@ package final class LocalCapabilities: NodeComponent {
     }
 
     /// Returns why this node's own tables keep a program of the scope from running here; nil if they do not.
-    package func denial(ofProgramIn scope: CacheScope, using options: OptionCheck = OptionCheck()) -> String? {
-        let limits = ScopeLimits(of: scope, in: scopes)
+    package func denial(ofProgramIn build: BuildIdentity, using options: OptionCheck = OptionCheck()) -> String? {
+        let scope: CacheScope = build.scope
+        let limits = ScopeLimits(of: scope, in: scopes[build.settings])
         var required = PlacementConstraints()
         required.labels = limits.constraints
         required.allowsZeroSlots = true

@@ -74,7 +74,7 @@ package struct WorkerStepRunner: StepRunner {
     package func refreshCapabilities(for constraints: PlacementConstraints) { capabilities.refresh(for: constraints) }
 
     package func restrict(_ build: inout BuildIdentity) {
-        ScopeLimits(of: build.scope, in: capabilities.scopes).restrict(&build)
+        ScopeLimits(of: build.scope, in: capabilities.scopes[build.settings]).restrict(&build)
     }
 
     package func diskAccount(of scope: CacheScope) -> (any DiskAccount)? { disk.account(of: scope) }
@@ -90,13 +90,14 @@ package struct WorkerStepRunner: StepRunner {
     package func supervise(
         _ execution: StepRun, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
     ) async throws -> StepRequest.Outcome {
+        await capabilities.fetchSettings(execution.build.settings)
         guard await capabilities.admits(execution.request, awaitsProbe: !dialer.livePeers.isEmpty) else {
             return rejection
         }
         if case .exec = execution.operation.op {
             var options = OptionCheck(execution.operation)
             if let resources = execution.resources { options.add(resources) }
-            if let denial = capabilities.denial(ofProgramIn: execution.build.scope, using: options) {
+            if let denial = capabilities.denial(ofProgramIn: execution.build, using: options) {
                 return .failed(VertexFailure(denial, cause: .unknown))
             }
         }

@@ -66,7 +66,7 @@ package struct CachePush: Sendable {
     ) async throws -> [Digest: Descriptor] {
         let stores = CacheBackends(
             registry: runner.registry, session: request.session, scope: request.build.scope,
-            egress: request.build.egress)
+            egress: request.build.egress, settings: request.build.settings)
         let target = try CacheTarget(exporting: request.cache)
         guard let writer = try stores.writer(to: target) else { return [:] }
         let held = LayerPins(runner.fetcher.snapshots)
@@ -112,7 +112,7 @@ package struct CachePush: Sendable {
     package func present(_ blobs: [Descriptor], in request: Request) async throws -> Set<Digest> {
         let stores = CacheBackends(
             registry: runner.registry, session: request.session, scope: request.build.scope,
-            egress: request.build.egress)
+            egress: request.build.egress, settings: request.build.settings)
         guard let writer = try stores.writer(to: try CacheTarget(exporting: request.cache)) else { return [] }
         let present = try await blobs.concurrentMap(limit: Self.concurrentChecksMax) {
             try await writer.has($0) ? $0.digest : nil

@@ -16,8 +16,13 @@ final class IndexStore: Sendable {
     private static let listingsMax = 4
     /// The maps that read-only keys need; all others are encrypted like secrets.
     private static let publicMaps: Set = ["invalidations", "result-revocations", "revoked-identities", "mount-resets"]
-    /// The maps that describe the nodes of one cluster, and are not stored.
-    private static let clusterMaps: Set = [DrainNotice.map, "mount-holders", "default-platform"]
+    /// The maps of one cluster, which are neither stored nor read.
+    ///
+    /// Other clusters and CI runners may share the bucket, and could otherwise change the settings or create a join token.
+    private static let clusterMaps: Set = [
+        DrainNotice.map, "mount-holders", "default-platform", "settings", "node-reports", "join-tokens",
+        "removed-nodes",
+    ]
 
     private struct State {
         var index = BucketIndex()
@@ -118,7 +123,7 @@ final class IndexStore: Sendable {
                 var reader = ByteReader(item.value)
                 let map = try reader.readText("map", limit: 64)
                 let entries = try reader.readList { try $0.readBlock("entry", limit: item.value.count) }
-                await maps.receive(entries, of: map)
+                if !Self.clusterMaps.contains(map) { await maps.receive(entries, of: map) }
                 stored[name, default: []].formUnion(entries.map(MapFile.fingerprint))
             }
         }

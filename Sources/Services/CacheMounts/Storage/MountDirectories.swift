@@ -294,7 +294,7 @@ package final class MountDirectories: MountStorage {
         try? await BlockingThread.run { [self] in
             CacheUsage(
                 stateFile(of: id).metadata, id: "\(id)", kind: "exec.cachemount", isInUse: isInUse, scope: scope,
-                settings.scopes)
+                settings.scopes.current)
         }
     }
 }

@@ -1062,6 +1062,9 @@ package nonisolated struct Peerbuild_Peer_V1_BuildIdentity: Sendable {
 
   package var project: UInt64 = 0
 
+  /// The `SettingsID` that it has started with; 0 for the current settings.
+  package var settings: UInt64 = 0
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -2337,36 +2340,51 @@ package nonisolated struct Peerbuild_Peer_V1_ImagePushRequest: Sendable {
 }
 
 /// Compresses layers and writes them to a remote cache.
-package nonisolated struct Peerbuild_Peer_V1_CachePushRequest: Sendable {
+package nonisolated struct Peerbuild_Peer_V1_CachePushRequest: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
   package var build: Peerbuild_Peer_V1_BuildIdentity {
-    get {_build ?? Peerbuild_Peer_V1_BuildIdentity()}
-    set {_build = newValue}
+    get {_storage._build ?? Peerbuild_Peer_V1_BuildIdentity()}
+    set {_uniqueStorage()._build = newValue}
   }
   /// Returns true if `build` has been explicitly set.
-  package var hasBuild: Bool {self._build != nil}
+  package var hasBuild: Bool {_storage._build != nil}
   /// Clears the value of `build`. Subsequent reads from it will return its default value.
-  package mutating func clearBuild() {self._build = nil}
+  package mutating func clearBuild() {_uniqueStorage()._build = nil}
 
-  package var coordinator: UInt64 = 0
+  package var coordinator: UInt64 {
+    get {_storage._coordinator}
+    set {_uniqueStorage()._coordinator = newValue}
+  }
 
-  package var hasSession_p: Bool = false
+  package var hasSession_p: Bool {
+    get {_storage._hasSession_p}
+    set {_uniqueStorage()._hasSession_p = newValue}
+  }
 
   /// The cache backend and its attributes, as the client gave them.
-  package var type: String = String()
+  package var type: String {
+    get {_storage._type}
+    set {_uniqueStorage()._type = newValue}
+  }
 
-  package var attributes: Dictionary<String,String> = [:]
+  package var attributes: Dictionary<String,String> {
+    get {_storage._attributes}
+    set {_uniqueStorage()._attributes = newValue}
+  }
 
-  package var layers: [Peerbuild_Peer_V1_Layer] = []
+  package var layers: [Peerbuild_Peer_V1_Layer] {
+    get {_storage._layers}
+    set {_uniqueStorage()._layers = newValue}
+  }
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
 
-  fileprivate var _build: Peerbuild_Peer_V1_BuildIdentity? = nil
+  fileprivate var _storage = _StorageClass.defaultInstance
 }
 
 package nonisolated struct Peerbuild_Peer_V1_CachePushResult: Sendable {
@@ -3112,6 +3130,9 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
 
     package var egress: [Peerbuild_Peer_V1_EgressRules] = []
 
+    /// As in BuildIdentity.
+    package var settings: UInt64 = 0
+
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
@@ -3207,6 +3228,113 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
 
     fileprivate var _blob: Peerbuild_Peer_V1_Blob? = nil
   }
+
+  package init() {}
+}
+
+/// Service "checkSettings": a node checks a text of the cluster's settings against its own configuration.
+package nonisolated struct Peerbuild_Peer_V1_CheckSettingsRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var text: String = String()
+
+  /// The name of the administrator who applies it.
+  package var author: String = String()
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+package nonisolated struct Peerbuild_Peer_V1_CheckSettingsResponse: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// The reasons to refuse the text.
+  package var problems: [String] = []
+
+  package var notes: [String] = []
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// Service "useSettings": the caller sends its current version, and the node answers with its own once it has stored both.
+package nonisolated struct Peerbuild_Peer_V1_SettingsVersion: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var entry: Data = Data()
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// Service "join": a node forwards the request of a new machine to one that has the CA's key. The response is a LoginResponse.
+package nonisolated struct Peerbuild_Peer_V1_JoinRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var tokenID: String = String()
+
+  package var secret: Data = Data()
+
+  /// The TLS key, as a SubjectPublicKeyInfo in DER.
+  package var publicKey: Data = Data()
+
+  /// The node's Ed25519 key, and its signature of the token's ID and the TLS key.
+  package var identity: Data = Data()
+
+  package var signature: Data = Data()
+
+  /// KEY=VALUE.
+  package var labels: [String] = []
+
+  /// The machine's address, such as ipv4:192.0.2.1:50000.
+  package var remote: String = String()
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// Service "renewCertificate": the request has the caller's last certificate, and the response a new one or the reason.
+package nonisolated struct Peerbuild_Peer_V1_NodeCertificate: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var pem: String = String()
+
+  package var refusal: String = String()
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// Service "removeNodes": the node refuses these nodes from now on. The response is empty.
+package nonisolated struct Peerbuild_Peer_V1_RemovalRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// Entries of the map "removed-nodes".
+  package var entries: [Data] = []
+
+  /// If set, this key in Base64 replaces all cluster keys; the links to `remaining` stay open.
+  package var key: String = String()
+
+  package var remaining: [UInt64] = []
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
 }
@@ -5016,7 +5144,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".BuildIdentity"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{3}step_timeout_seconds\0\u{1}scope\0\u{1}client\0\u{3}cache_ttl\0\u{1}started\0\u{3}secret_sharing_scopes\0\u{1}egress\0\u{1}project\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{3}step_timeout_seconds\0\u{1}scope\0\u{1}client\0\u{3}cache_ttl\0\u{1}started\0\u{3}secret_sharing_scopes\0\u{1}egress\0\u{1}project\0\u{1}settings\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5035,6 +5163,7 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
       case 9: try { try decoder.decodeRepeatedStringField(value: &self.secretSharingScopes) }()
       case 10: try { try decoder.decodeRepeatedMessageField(value: &self.egress) }()
       case 11: try { try decoder.decodeSingularFixed64Field(value: &self.project) }()
+      case 12: try { try decoder.decodeSingularFixed64Field(value: &self.settings) }()
       default: break
       }
     }
@@ -5074,6 +5203,9 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if self.project != 0 {
       try visitor.visitSingularFixed64Field(value: self.project, fieldNumber: 11)
     }
+    if self.settings != 0 {
+      try visitor.visitSingularFixed64Field(value: self.settings, fieldNumber: 12)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -5089,6 +5221,7 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if lhs.secretSharingScopes != rhs.secretSharingScopes {return false}
     if lhs.egress != rhs.egress {return false}
     if lhs.project != rhs.project {return false}
+    if lhs.settings != rhs.settings {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -7373,56 +7506,102 @@ nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message,
   package static let protoMessageName: String = _protobuf_package + ".CachePushRequest"
   package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{3}has_session\0\u{1}type\0\u{1}attributes\0\u{1}layers\0")
 
+  fileprivate class _StorageClass {
+    var _build: Peerbuild_Peer_V1_BuildIdentity? = nil
+    var _coordinator: UInt64 = 0
+    var _hasSession_p: Bool = false
+    var _type: String = String()
+    var _attributes: Dictionary<String,String> = [:]
+    var _layers: [Peerbuild_Peer_V1_Layer] = []
+
+      // This property is used as the initial default value for new instances of the type.
+      // The type itself is protecting the reference to its storage via CoW semantics.
+      // This will force a copy to be made of this reference when the first mutation occurs;
+      // hence, it is safe to mark this as `nonisolated(unsafe)`.
+      static nonisolated(unsafe) let defaultInstance = _StorageClass()
+
+    private init() {}
+
+    init(copying source: _StorageClass) {
+      _build = source._build
+      _coordinator = source._coordinator
+      _hasSession_p = source._hasSession_p
+      _type = source._type
+      _attributes = source._attributes
+      _layers = source._layers
+    }
+  }
+
+  fileprivate mutating func _uniqueStorage() -> _StorageClass {
+    if !isKnownUniquelyReferenced(&_storage) {
+      _storage = _StorageClass(copying: _storage)
+    }
+    return _storage
+  }
+
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularMessageField(value: &self._build) }()
-      case 2: try { try decoder.decodeSingularFixed64Field(value: &self.coordinator) }()
-      case 3: try { try decoder.decodeSingularBoolField(value: &self.hasSession_p) }()
-      case 4: try { try decoder.decodeSingularStringField(value: &self.type) }()
-      case 5: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.attributes) }()
-      case 6: try { try decoder.decodeRepeatedMessageField(value: &self.layers) }()
-      default: break
+    _ = _uniqueStorage()
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      while let fieldNumber = try decoder.nextFieldNumber() {
+        // The use of inline closures is to circumvent an issue where the compiler
+        // allocates stack space for every case branch when no optimizations are
+        // enabled. https://github.com/apple/swift-protobuf/issues/1034
+        switch fieldNumber {
+        case 1: try { try decoder.decodeSingularMessageField(value: &_storage._build) }()
+        case 2: try { try decoder.decodeSingularFixed64Field(value: &_storage._coordinator) }()
+        case 3: try { try decoder.decodeSingularBoolField(value: &_storage._hasSession_p) }()
+        case 4: try { try decoder.decodeSingularStringField(value: &_storage._type) }()
+        case 5: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &_storage._attributes) }()
+        case 6: try { try decoder.decodeRepeatedMessageField(value: &_storage._layers) }()
+        default: break
+        }
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    // The use of inline closures is to circumvent an issue where the compiler
-    // allocates stack space for every if/case branch local when no optimizations
-    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
-    // https://github.com/apple/swift-protobuf/issues/1182
-    try { if let v = self._build {
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
-    } }()
-    if self.coordinator != 0 {
-      try visitor.visitSingularFixed64Field(value: self.coordinator, fieldNumber: 2)
-    }
-    if self.hasSession_p != false {
-      try visitor.visitSingularBoolField(value: self.hasSession_p, fieldNumber: 3)
-    }
-    if !self.type.isEmpty {
-      try visitor.visitSingularStringField(value: self.type, fieldNumber: 4)
-    }
-    if !self.attributes.isEmpty {
-      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: self.attributes, fieldNumber: 5)
-    }
-    if !self.layers.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.layers, fieldNumber: 6)
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every if/case branch local when no optimizations
+      // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+      // https://github.com/apple/swift-protobuf/issues/1182
+      try { if let v = _storage._build {
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+      } }()
+      if _storage._coordinator != 0 {
+        try visitor.visitSingularFixed64Field(value: _storage._coordinator, fieldNumber: 2)
+      }
+      if _storage._hasSession_p != false {
+        try visitor.visitSingularBoolField(value: _storage._hasSession_p, fieldNumber: 3)
+      }
+      if !_storage._type.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._type, fieldNumber: 4)
+      }
+      if !_storage._attributes.isEmpty {
+        try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: _storage._attributes, fieldNumber: 5)
+      }
+      if !_storage._layers.isEmpty {
+        try visitor.visitRepeatedMessageField(value: _storage._layers, fieldNumber: 6)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_CachePushRequest, rhs: Peerbuild_Peer_V1_CachePushRequest) -> Bool {
-    if lhs._build != rhs._build {return false}
-    if lhs.coordinator != rhs.coordinator {return false}
-    if lhs.hasSession_p != rhs.hasSession_p {return false}
-    if lhs.type != rhs.type {return false}
-    if lhs.attributes != rhs.attributes {return false}
-    if lhs.layers != rhs.layers {return false}
+    if lhs._storage !== rhs._storage {
+      let storagesAreEqual: Bool = withExtendedLifetime((lhs._storage, rhs._storage)) { (_args: (_StorageClass, _StorageClass)) in
+        let _storage = _args.0
+        let rhs_storage = _args.1
+        if _storage._build != rhs_storage._build {return false}
+        if _storage._coordinator != rhs_storage._coordinator {return false}
+        if _storage._hasSession_p != rhs_storage._hasSession_p {return false}
+        if _storage._type != rhs_storage._type {return false}
+        if _storage._attributes != rhs_storage._attributes {return false}
+        if _storage._layers != rhs_storage._layers {return false}
+        return true
+      }
+      if !storagesAreEqual {return false}
+    }
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -8745,7 +8924,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Fetch"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}pull\0\u{1}blob\0\u{1}offset\0\u{1}repository\0\u{1}scope\0\u{2}#egress\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}pull\0\u{1}blob\0\u{1}offset\0\u{1}repository\0\u{1}scope\0\u{2}#egress\0\u{1}settings\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -8759,6 +8938,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Messag
       case 4: try { try decoder.decodeSingularStringField(value: &self.repository) }()
       case 5: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       case 40: try { try decoder.decodeRepeatedMessageField(value: &self.egress) }()
+      case 41: try { try decoder.decodeSingularFixed64Field(value: &self.settings) }()
       default: break
       }
     }
@@ -8787,6 +8967,9 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Messag
     if !self.egress.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.egress, fieldNumber: 40)
     }
+    if self.settings != 0 {
+      try visitor.visitSingularFixed64Field(value: self.settings, fieldNumber: 41)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -8797,6 +8980,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Messag
     if lhs.repository != rhs.repository {return false}
     if lhs.scope != rhs.scope {return false}
     if lhs.egress != rhs.egress {return false}
+    if lhs.settings != rhs.settings {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -8991,6 +9175,241 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Resolution: SwiftProtobuf.M
   package static func ==(lhs: Peerbuild_Peer_V1_ImageMessage.Resolution, rhs: Peerbuild_Peer_V1_ImageMessage.Resolution) -> Bool {
     if lhs._blob != rhs._blob {return false}
     if lhs.ageSeconds != rhs.ageSeconds {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_CheckSettingsRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".CheckSettingsRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}text\0\u{1}author\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.text) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.author) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.text.isEmpty {
+      try visitor.visitSingularStringField(value: self.text, fieldNumber: 1)
+    }
+    if !self.author.isEmpty {
+      try visitor.visitSingularStringField(value: self.author, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_CheckSettingsRequest, rhs: Peerbuild_Peer_V1_CheckSettingsRequest) -> Bool {
+    if lhs.text != rhs.text {return false}
+    if lhs.author != rhs.author {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_CheckSettingsResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".CheckSettingsResponse"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}problems\0\u{1}notes\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeRepeatedStringField(value: &self.problems) }()
+      case 2: try { try decoder.decodeRepeatedStringField(value: &self.notes) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.problems.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.problems, fieldNumber: 1)
+    }
+    if !self.notes.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.notes, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_CheckSettingsResponse, rhs: Peerbuild_Peer_V1_CheckSettingsResponse) -> Bool {
+    if lhs.problems != rhs.problems {return false}
+    if lhs.notes != rhs.notes {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_SettingsVersion: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".SettingsVersion"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}entry\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.entry) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.entry.isEmpty {
+      try visitor.visitSingularBytesField(value: self.entry, fieldNumber: 1)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_SettingsVersion, rhs: Peerbuild_Peer_V1_SettingsVersion) -> Bool {
+    if lhs.entry != rhs.entry {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_JoinRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".JoinRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}token_id\0\u{1}secret\0\u{3}public_key\0\u{1}identity\0\u{1}signature\0\u{1}labels\0\u{1}remote\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.tokenID) }()
+      case 2: try { try decoder.decodeSingularBytesField(value: &self.secret) }()
+      case 3: try { try decoder.decodeSingularBytesField(value: &self.publicKey) }()
+      case 4: try { try decoder.decodeSingularBytesField(value: &self.identity) }()
+      case 5: try { try decoder.decodeSingularBytesField(value: &self.signature) }()
+      case 6: try { try decoder.decodeRepeatedStringField(value: &self.labels) }()
+      case 7: try { try decoder.decodeSingularStringField(value: &self.remote) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.tokenID.isEmpty {
+      try visitor.visitSingularStringField(value: self.tokenID, fieldNumber: 1)
+    }
+    if !self.secret.isEmpty {
+      try visitor.visitSingularBytesField(value: self.secret, fieldNumber: 2)
+    }
+    if !self.publicKey.isEmpty {
+      try visitor.visitSingularBytesField(value: self.publicKey, fieldNumber: 3)
+    }
+    if !self.identity.isEmpty {
+      try visitor.visitSingularBytesField(value: self.identity, fieldNumber: 4)
+    }
+    if !self.signature.isEmpty {
+      try visitor.visitSingularBytesField(value: self.signature, fieldNumber: 5)
+    }
+    if !self.labels.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.labels, fieldNumber: 6)
+    }
+    if !self.remote.isEmpty {
+      try visitor.visitSingularStringField(value: self.remote, fieldNumber: 7)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_JoinRequest, rhs: Peerbuild_Peer_V1_JoinRequest) -> Bool {
+    if lhs.tokenID != rhs.tokenID {return false}
+    if lhs.secret != rhs.secret {return false}
+    if lhs.publicKey != rhs.publicKey {return false}
+    if lhs.identity != rhs.identity {return false}
+    if lhs.signature != rhs.signature {return false}
+    if lhs.labels != rhs.labels {return false}
+    if lhs.remote != rhs.remote {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_NodeCertificate: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".NodeCertificate"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}pem\0\u{1}refusal\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.pem) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.refusal) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.pem.isEmpty {
+      try visitor.visitSingularStringField(value: self.pem, fieldNumber: 1)
+    }
+    if !self.refusal.isEmpty {
+      try visitor.visitSingularStringField(value: self.refusal, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_NodeCertificate, rhs: Peerbuild_Peer_V1_NodeCertificate) -> Bool {
+    if lhs.pem != rhs.pem {return false}
+    if lhs.refusal != rhs.refusal {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_RemovalRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".RemovalRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}entries\0\u{1}key\0\u{1}remaining\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeRepeatedBytesField(value: &self.entries) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.key) }()
+      case 3: try { try decoder.decodeRepeatedFixed64Field(value: &self.remaining) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.entries.isEmpty {
+      try visitor.visitRepeatedBytesField(value: self.entries, fieldNumber: 1)
+    }
+    if !self.key.isEmpty {
+      try visitor.visitSingularStringField(value: self.key, fieldNumber: 2)
+    }
+    if !self.remaining.isEmpty {
+      try visitor.visitPackedFixed64Field(value: self.remaining, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_RemovalRequest, rhs: Peerbuild_Peer_V1_RemovalRequest) -> Bool {
+    if lhs.entries != rhs.entries {return false}
+    if lhs.key != rhs.key {return false}
+    if lhs.remaining != rhs.remaining {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -313,6 +313,7 @@ package enum PeerMessage {
         message.cacheTtl = identity.expiry?.ttl ?? 0
         message.started = identity.expiry?.started ?? 0
         message.project = identity.project
+        message.settings = identity.settings?.rawValue ?? 0
         message.stepTimeoutSeconds = UInt32(clamping: identity.stepTimeout?.components.seconds ?? 0)
         return message
     }
@@ -327,6 +328,7 @@ package enum PeerMessage {
         identity.egress = egress(message.egress)
         identity.expiry = CacheExpiry(ttl: message.cacheTtl, started: message.started)
         identity.project = message.project
+        identity.settings = SettingsID(rawValue: message.settings)
         if message.stepTimeoutSeconds > 0 { identity.stepTimeout = .seconds(message.stepTimeoutSeconds) }
         return identity
     }

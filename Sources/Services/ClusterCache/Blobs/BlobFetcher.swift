@@ -383,6 +383,7 @@ package struct BlobFetcher: Sendable {
             fetch.repository = registry.reference.name
             fetch.scope = registry.credentials.scope.path
             fetch.egress = PeerMessage.egress(registry.credentials.egress)
+            fetch.settings = registry.credentials.settings?.rawValue ?? 0
         }
         return fetch
     }

@@ -97,7 +97,8 @@ package struct BlobServer: NodeComponent {
     ) async throws -> Bool {
         let reference = try Reference(parsing: "\(fetch.repository)@\(blob.digest)")
         let credentials = RequesterCredentials(
-            stream: stream, scope: origin.scope, egress: PeerMessage.egress(fetch.egress))
+            stream: stream, scope: origin.scope, egress: PeerMessage.egress(fetch.egress),
+            settings: SettingsID(rawValue: fetch.settings))
         let begun: (download: BlobDownload, isNew: Bool)
         do { begun = try fetcher.begin(blob, origin, isLimited: true, chargedTo: .current) } catch BlobFetchError.busy {
             try await stream.refuse("it is busy")
@@ -173,6 +174,7 @@ private struct RequesterCredentials: CredentialSource {
     let stream: any PeerStream
     let scope: CacheScope
     let egress: [EgressRules]
+    let settings: SettingsID?
 
     func credentials(forHost host: String) async throws -> RegistryCredentials? {
         switch try await reply(to: .credentialsHost(host)) {

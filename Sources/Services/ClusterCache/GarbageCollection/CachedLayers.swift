@@ -2,7 +2,7 @@ package import Authorization
 internal import CacheMap
 internal import CacheRecords
 package import Cluster
-internal import ClusterModel
+package import ClusterModel
 package import ContentStore
 internal import Files
 internal import GarbageCollection
@@ -41,7 +41,8 @@ package struct CachedLayers: Sendable {
 
     let stores: NodeStores
     private let settings: Settings
-    private let policies: ScopePolicies
+    private let livePolicies: LiveSetting<ScopePolicies>
+    private var policies: ScopePolicies { livePolicies.current }
     private let records: RecordIndex
     private let users: ResultUsers
     private let integrity: StoreIntegrity
@@ -53,12 +54,13 @@ package struct CachedLayers: Sendable {
 
     /// `probeLayers` returns temporary layers that are no cache, and `hasPeerCalls` whether work of a peer's build is here.
     package init(
-        _ settings: Settings, policies: ScopePolicies, stores: NodeStores, records: RecordIndex, users: ResultUsers,
+        _ settings: Settings, policies: LiveSetting<ScopePolicies>, stores: NodeStores, records: RecordIndex,
+        users: ResultUsers,
         integrity: StoreIntegrity, blobIndex: LayerBlobIndex, digests: CacheMapShell, dialer: any PeerDialer,
         probeLayers: @escaping @Sendable () -> [Digest], hasPeerCalls: @escaping @Sendable () -> Bool
     ) {
         self.settings = settings
-        self.policies = policies
+        livePolicies = policies
         self.stores = stores
         self.records = records
         self.users = users

@@ -61,7 +61,8 @@ package actor GarbageCollector {
     /// Returns the size of the layers, without reading the disk.
     private let layerBytes: @Sendable () -> Int64
     private var tracker = DiskUsageTracker()
-    private let scopes: ScopePolicies
+    private let liveScopes: LiveSetting<ScopePolicies>
+    private nonisolated var scopes: ScopePolicies { liveScopes.current }
     nonisolated let ledger = Mutex(DiskLedger())
     private let runs: SingleFlight<NoKey, Void>
     /// The work that `runs` has started; `performRuns` carries it out.
@@ -79,7 +80,7 @@ package actor GarbageCollector {
     /// Messages use `path` to name the disk that `disk` measures.
     package init(
         _ limits: DiskLimits, at path: String, logger: Logger, meters: MetricCounters = MetricCounters(),
-        scopes: ScopePolicies = ScopePolicies(), layerBytes: @escaping @Sendable () -> Int64,
+        scopes: LiveSetting<ScopePolicies> = LiveSetting(ScopePolicies()), layerBytes: @escaping @Sendable () -> Int64,
         disk: @escaping @Sendable () -> (free: Int64, total: Int64)?,
         inodes: @escaping @Sendable () -> (free: Int64, total: Int64)? = { nil }
     ) {
@@ -87,7 +88,7 @@ package actor GarbageCollector {
         self.path = path
         self.logger = logger
         self.meters = meters
-        self.scopes = scopes
+        liveScopes = scopes
         self.layerBytes = layerBytes
         self.disk = disk
         self.inodes = inodes

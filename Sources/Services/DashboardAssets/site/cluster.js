@@ -118,6 +118,7 @@ const conditions = {
   'stalled': 'responds slowly', 'udp-blocked': 'gets no UDP packets', 'address-doubtful': 'may have a wrong --advertise address',
   'disk-low': 'is low on disk space', 'unable': 'cannot run steps', 'key-set-differs': 'has different cluster keys',
   'near-limit': 'has a table that is nearly full', 'config-changed': 'needs a restart to apply its changed configuration',
+  'settings-differ': 'has other settings than most nodes',
 };
 
 // Returns a severity (0 healthy, 1 warning, 2 error) and a sentence about a node.

@@ -140,7 +140,7 @@ package final class RegistryImageSource: Sendable {
         guard let image = try? await loader.load(ImageLoader.root(digest), for: platform, from: access.provider),
             let layers = try? image.layers(limit: attributes.layerLimit, of: reference.description)
         else { return false }
-        let anonymous = self.access(reference, NoCredentials(scope: credentials.scope))
+        let anonymous = self.access(reference, NoCredentials(scope: credentials.scope, settings: credentials.settings))
         return await anonymous.blobs.hasSupplied(documents: [image.manifest.config.digest], layers: layers)
     }
 

@@ -8,8 +8,12 @@ package struct SessionCredentials: CredentialSource {
     private let services: (any StepSession)?
     package let scope: CacheScope
     package let egress: [EgressRules]
+    package let settings: SettingsID?
 
-    package init(_ session: (any StepSession)?, scope: CacheScope, egress: [EgressRules] = []) {
+    package init(
+        _ session: (any StepSession)?, scope: CacheScope, egress: [EgressRules] = [], settings: SettingsID? = nil
+    ) {
+        self.settings = settings
         services = session
         self.scope = scope
         self.egress = egress
@@ -17,7 +21,7 @@ package struct SessionCredentials: CredentialSource {
 
     /// Creates the credentials of a build; without one, they have the root scope.
     package init(_ session: (any StepSession)?, of build: BuildIdentity?) {
-        self.init(session, scope: build?.scope ?? .root, egress: build?.egress ?? [])
+        self.init(session, scope: build?.scope ?? .root, egress: build?.egress ?? [], settings: build?.settings)
     }
 
     package var session: (any AnyObject & Sendable)? { services }

@@ -61,6 +61,7 @@ extension PeerLinks {
         guard let kernelSource = incoming.kernelSource, let address = addresses.name(of: kernelSource) else { return }
         let peer = PeerID(rawValue: opened.node)
         guard peer != peerID else { return telemetry.drop(.cloned, address.host) }
+        guard !refusedPeers.contains(peer) else { return telemetry.drop(.retiredKey, address.host) }
         guard !opened.isRetired else { return offerKeys(to: peer, at: address, for: opened.key, now: unixSeconds) }
         let sender = DatagramCipher.Receiver(node: opened.node, bootID: opened.bootID)
         let datagram = ReceivedDatagram(bytes: bytes, source: address, sender: peer, senderBootID: opened.bootID)

@@ -31,6 +31,8 @@ final class Link {
     var isLeaving = false
     /// The cluster key that the peer last proved to have, in this handshake or a later one.
     var provenKey: KeyFingerprint?
+    /// Whether it has outlasted a replacement of all keys, and its peer has yet to prove the new one.
+    var awaitsProof: Bool = false
     /// The error that closed the link.
     var failure: WireError?
     /// The handles of its streams, by stream ID.

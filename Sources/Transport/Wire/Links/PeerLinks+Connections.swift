@@ -145,6 +145,9 @@ extension PeerLinks {
             link.pump(in: self)
             return fail(link, .handshakeFailed(address: link.address, reason: WireError.selfDialed))
         }
+        guard !refusedPeers.contains(peer) else {
+            return fail(link, .handshakeFailed(address: link.address, reason: "it was removed from the cluster"))
+        }
         guard admits(peer, with: link.machine.key) else {
             telemetry.counted.handshakesWithWrongKey += 1
             let reason = "it uses a retired cluster key, and was no member when that key was retired"
@@ -160,6 +163,7 @@ extension PeerLinks {
         if configuration.keys.entries.contains(where: { $0.fingerprint == link.provenKey && !$0.isRetired }) {
             for other in table.all where other.peer == peer && other.bootID == bootID {
                 other.provenKey = link.provenKey
+                other.awaitsProof = false
             }
         }
         let sealing = configuration.keys.entries[0].fingerprint

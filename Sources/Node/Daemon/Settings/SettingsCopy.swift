@@ -1,0 +1,82 @@
+internal import Bucket
+internal import Cluster
+internal import ClusterKeys
+internal import ClusterModel
+internal import ClusterSettings
+internal import OCI
+internal import Sodium
+internal import Synchronization
+internal import Tasks
+
+/// Keeps the versions of the cluster's settings in its bucket, for a pool that has lost all its disks.
+///
+/// The copy is encrypted with the current cluster key, and so is written again after a rotation.
+final class SettingsCopy: NodeComponent {
+    private struct Synced: Equatable {
+        let version: Digest?
+        let key: KeyFingerprint
+    }
+
+    /// Only a change makes a request, and so does a failure at this interval.
+    private static let checkInterval: Duration = .seconds(5)
+    private static let timeout: Duration = .seconds(5)
+
+    private let service: SettingsService
+    private let bucket: BucketClient
+    private let keys: KeyShell
+    private let synced: Mutex<Synced?> = Mutex(nil)
+
+    init(of service: SettingsService, in bucket: BucketClient, keys: KeyShell) {
+        self.service = service
+        self.bucket = bucket
+        self.keys = keys
+    }
+
+    func start() async { await sync() }
+
+    func run() async {
+        while (try? await Task.sleep(for: Self.checkInterval)) != nil { await sync() }
+    }
+
+    func stop(leaving: Bool) async { await sync() }
+
+    /// Merges the bucket's versions with this node's, unless that was done for the current version and key.
+    ///
+    /// - Returns: the reason for a failure.
+    @discardableResult
+    func sync() async -> String? {
+        let key: ClusterKey = keys.ring.primary
+        guard synced.withLock({ $0 }) != Synced(version: service.live.version?.key, key: key.fingerprint) else {
+            return nil
+        }
+        guard bucket.isUsable else { return "the bucket cannot be read" }
+        do {
+            let version: Digest?? = try await withTimeout(Self.timeout) { [self] in try await merge(under: key) }
+            guard let version else { return "the bucket did not answer in time" }
+            synced.withLock { $0 = Synced(version: version, key: key.fingerprint) }
+            return nil
+        } catch {
+            return "\(error)"
+        }
+    }
+
+    /// Returns the current version after the merge.
+    private func merge(under key: ClusterKey) async throws -> Digest? {
+        let name: String = service.live.local.configuration.cluster.name
+        var reader: ByteReader = ByteReader(try await bucket.readSettings(of: name, key: key) ?? [])
+        var stored: [SettingsVersion] = []
+        while reader.remaining > 0 {
+            stored.append(try SettingsVersion(decoding: reader.readBlock("version", limit: reader.remaining)))
+        }
+        await service.map.update { _ in stored }
+        try await service.map.persist()
+        let history: SettingsHistory = service.history
+        guard let current = history.current, !stored.contains(current), !bucket.isReadOnly else {
+            return history.current?.key
+        }
+        var writer: ByteWriter = ByteWriter()
+        for version in history.versions { writer.appendBlock(version.encoded) }
+        try await bucket.writeSettings(writer.bytes, of: name, key: key)
+        return current.key
+    }
+}
