@@ -88,6 +88,7 @@ tests:
       - {series: 'peerbuild_draining{job="peerbuild", instance="a"}', values: 1x120}
       - {series: 'peerbuild_disk_free_bytes{job="peerbuild", instance="a"}', values: 524288000x120}
       - {series: 'peerbuild_tls_certificate_expiry_timestamp_seconds{job="peerbuild", instance="a"}', values: 600000x120}
+      - {series: 'peerbuild_setting_differs{job="peerbuild", instance="a", key="roles.admin"}', values: 1x120}
     alert_rule_test:
       - {alertname: PeerBuildNodeUnable, eval_time: 4m}
       - alertname: PeerBuildNodeUnable
@@ -113,6 +114,14 @@ tests:
             exp_annotations:
               summary: The node a has only 500MiB of free disk space.
               runbook_url: docs/how-to/operate/monitor.md#peerbuilddisklow
+      - {alertname: PeerBuildSettingDiffers, eval_time: 14m}
+      - alertname: PeerBuildSettingDiffers
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: peerbuild, severity: warning, instance: a, key: roles.admin}
+            exp_annotations:
+              summary: The node a differs from the others in roles.admin.
+              runbook_url: docs/how-to/operate/monitor.md#peerbuildsettingdiffers
       - alertname: PeerBuildCertificateExpiring
         eval_time: 15m
         exp_alerts:

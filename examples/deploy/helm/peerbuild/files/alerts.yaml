@@ -99,6 +99,14 @@ groups:
           summary: Steps on the node {{ $labels.instance }} have read corrupt data, so exported images may be wrong.
           runbook_url: docs/how-to/operate/monitor.md#peerbuildcorruptresults
 
+      - alert: PeerBuildSettingDiffers
+        expr: peerbuild_setting_differs{job="peerbuild"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The node {{ $labels.instance }} differs from the others in {{ $labels.key }}.
+          runbook_url: docs/how-to/operate/monitor.md#peerbuildsettingdiffers
+
       - alert: PeerBuildCertificateExpiring
         expr: peerbuild_tls_certificate_expiry_timestamp_seconds{job="peerbuild"} - time() < 7 * 86400
         for: 15m
