@@ -58,6 +58,7 @@ extension EndToEnd {
                 #expect(
                     try await b.command(["config", "restore"]).errors.contains("Version 3 is in effect on 3 nodes"))
                 #expect(try await c.settings() == mirror)
+                #expect(try await a.apply(mirror, in: workspace).errors.contains("No value differs. Version 3 is"))
                 #expect(b.log.contains(/outcome=applied remote=uid:0.*target=settings:3.*audit/))
             }
         }

@@ -138,6 +138,8 @@ extension EndToEnd {
                 #expect(keys.split(separator: "\n").count == 2)
                 #expect(try await b.command(["keys", "list"]).output == keys)
                 #expect(try await cluster.join("third", with: ownToken).errors.contains("is revoked"))
+                let refused = try await bad.build(try workspace.context("FROM base"), base: base)
+                #expect(refused.errors.contains("was removed from its cluster"), "\(refused)")
                 try await bad.stop()
                 #expect(
                     try await cluster.join("bad", with: try await cluster.token(at: a)).errors.contains("was removed"))

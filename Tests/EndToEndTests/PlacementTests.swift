@@ -106,6 +106,7 @@ extension EndToEnd {
                 for node in [first, configured, other] { _ = try await node.stop() }
                 try await other.start()
                 #expect(try await platform(at: other) == "ppc64le ppc64le\n")
+                #expect(try await other.command(["status"]).output.contains("the default platform is linux/ppc64le"))
             }
         }
 

@@ -43,7 +43,7 @@ import Testing
     private static func warnings(_ changes: [String: String], clusterSignsLogins: Bool? = nil) throws -> [String] {
         var configuration = try LoadedConfiguration(toml: changes.reduce(safe) { $0.replacing($1.key, with: $1.value) })
             .configuration
-        configuration.process.trustsExternalCA = true
+        configuration.process.trustsExternalCA = { true }
         return configuration.warnings(clusterSignsLogins: clusterSignsLogins).map(\.message)
     }
 

@@ -61,7 +61,7 @@ import Testing
         let toml: String = Self.teams + "grpc.tls = { ca = 'a', cert = 'b', key = 'c' }"
         var configuration: NodeConfiguration = try LoadedConfiguration(toml: toml).configuration
         #expect(throws: ConfigurationError.self) { try configuration.prepared() }
-        configuration.process.trustsExternalCA = true
+        configuration.process.trustsExternalCA = { true }
         #expect(configuration.externalAuthorityProblem == nil)
     }
 }

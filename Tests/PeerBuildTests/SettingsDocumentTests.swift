@@ -37,7 +37,15 @@ internal import Testing
         "registry.'a.example'.ca-pem = \"\(pem)-----BEGIN PRIVATE KEY-----\"",
     ])
     func `a secret, a mistake or a key without effect is an error`(text: String) {
-        #expect(throws: ConfigurationError.self) { try SettingsDocument(parsing: text, name: "c") }
+        let error = #expect(throws: ConfigurationError.self) { try SettingsDocument(parsing: text, name: "c") }
+        #expect(error?.problems.joined().contains(/secret@|PRIVATE|ignored/) == false)
+    }
+
+    @Test func `a host without quotes is named as the cause`() {
+        let error = #expect(throws: ConfigurationError.self) {
+            try SettingsDocument(parsing: "[registry.docker.io]\nmirrors = ['a']", name: "c")
+        }
+        #expect(error?.problems.joined().contains("quote a host name") == true)
     }
 
     @Test func `a section replaces the node's own as a whole, and leaves the others`() throws {

@@ -110,7 +110,9 @@ package final class Node: Sendable {
         let settingsCopy: SettingsCopy? = stored.bucket.flatMap {
             base.root.ringFile == nil ? nil : SettingsCopy(of: base.settingsService, in: $0, keys: peers.keys)
         }
-        let findings: ClusterFindings = ClusterFindings(settings: base.settingsService, reports: base.reports)
+        let findings: ClusterFindings = ClusterFindings(
+            settings: base.settingsService, reports: base.reports, platform: own.defaultPlatform,
+            removal: base.removal)
         let cacheSize = CacheSize { stores.snapshots.totals.bytes }
         let status = NodeStatus(
             findings: findings, stores: stores, peers: peers, builds: builds, executor: executor,

@@ -116,7 +116,7 @@ struct JoinCommand: AsyncParsableCommand {
         }
         let reasons: [String] = failures.sorted { $0.key < $1.key }.map { "\n  \($0.key): \($0.value)" }
         throw CommandError(
-            "cannot join; check that a signer runs and that this machine reaches its HTTP port, or name another with --url:"
+            "cannot join; check that the token's signer runs and that this machine reaches its HTTP port, or create a new token:"
                 + reasons.joined())
     }
 }

@@ -18,7 +18,8 @@ struct KeysCommand: AsyncParsableCommand {
         subcommands: [List.self, Install.self, Use.self, Remove.self, Rotate.self], defaultSubcommand: List.self)
 
     struct List: AsyncParsableCommand {
-        static let configuration = CommandConfiguration(commandName: "list", abstract: "List the keys of a node")
+        static let configuration = CommandConfiguration(
+            commandName: "list", abstract: "List the keys of a node", aliases: ["ls"])
 
         @OptionGroup var flags: Flags
 

@@ -248,7 +248,9 @@ struct ConfigurationFile {
         guard Self.belongsToBuildkitd(key) else { return problems.append("\(origin(key)) is not a known key") }
         guard let name = key.last, BuildkitdKeys.unsupported.contains(name) || name == "containerd" else {
             guard resemblesRestriction(key) else {
-                return values.warnings.append("\(origin(key)) is not a known key and is ignored")
+                let isHost: Bool = key.count == 3 && key[0] == "registry" && lookUp(key)?.table != nil
+                let hint: String = isHost ? #"; quote a host name, as in [registry."docker.io"]"# : ""
+                return values.warnings.append("\(origin(key)) is not a known key and is ignored" + hint)
             }
             return problems.append(
                 "\(origin(key)) is not a known key, and looks like a restriction that would not apply; correct its "

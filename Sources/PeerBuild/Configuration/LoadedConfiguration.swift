@@ -154,7 +154,7 @@ extension NodeConfiguration {
         if let path = login.clientSecretFile, login.authorityKey != nil, access(path, R_OK) != 0 {
             throw ConfigurationError(problems: ["login.client-secret-file: \(path) cannot be read; check the path"])
         }
-        result.process.trustsExternalCA = api.tlsCA.map(CertificateAuthority.hasExternal) ?? false
+        result.process.trustsExternalCA = { [path = api.tlsCA] in path.map(CertificateAuthority.hasExternal) ?? false }
         if let problem = result.externalAuthorityProblem { throw ConfigurationError(problems: [problem]) }
         result.process.treeSender = FSUtilTreeSender()
         result.process.version = VersionCommand.versionWithCommit

@@ -143,6 +143,9 @@ extension Setting {
     ///
     /// Returns an error message for each invalid text.
     func apply(_ texts: [String], to root: inout Root, origin: String) -> [String] {
-        assign(texts, &root).map { "\(origin): \"\($0)\" must be \(syntax.expected)" }
+        // A text in PEM form may have a private key.
+        assign(texts, &root).map {
+            "\(origin): \($0.contains("-----BEGIN") ? "the value" : "\"\($0)\"") must be \(syntax.expected)"
+        }
     }
 }

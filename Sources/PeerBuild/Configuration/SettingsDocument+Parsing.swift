@@ -16,7 +16,10 @@ extension SettingsDocument {
         let parsed: SettingValues = try ConfigurationFile.parse(text, path: name, isOfCluster: true)
         self.init()
         let problems: [String] =
-            parsed.apply(to: &values) + parsed.warnings.map { $0.replacing(" and is ignored", with: "") }
+            parsed.apply(to: &values)
+            + parsed.warnings.map {
+                $0.replacing(" and is ignored", with: "").replacing(" are ignored", with: " are not allowed")
+            }
         guard problems.isEmpty else { throw ConfigurationError(problems: problems, isUsage: true) }
         let known: [String] =
             NodeConfiguration.settings.compactMap(Self.section(of:)) + [Self.scopeSection, Self.loginRuleSection]

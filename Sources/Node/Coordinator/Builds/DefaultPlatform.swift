@@ -40,6 +40,9 @@ package struct DefaultPlatform: Sendable {
         }
     }
 
+    /// The platform that some node's own setting has chosen, which outlasts that setting and that node.
+    package var configured: Platform? { map.table[PlatformChoice.map].flatMap { $0.isConfigured ? $0.platform : nil } }
+
     /// Returns a node's platforms with the cluster's default first; `applied` is that of the cluster's settings.
     func leading(_ platforms: [Platform], applied: Platform?) -> [Platform] {
         let first: Platform = applied ?? map.table[PlatformChoice.map]?.platform ?? own

@@ -1,6 +1,8 @@
 internal import Authorization
+internal import Cluster
 internal import ClusterModel
 internal import ClusterSettings
+internal import Coordinator
 internal import GoFormats
 internal import Gossip
 internal import Interfaces
@@ -10,9 +12,12 @@ internal import Tasks
 /// The problems of a cluster's settings, signers and certificates, which `status`, `doctor` and the dashboard show.
 struct ClusterFindings: Sendable {
     private static let shownKeysMax: Int = 8
+    private static let platformKey: String = "cluster.default-platform"
 
     let settings: SettingsService
     let reports: NodeReports
+    let platform: DefaultPlatform
+    let removal: NodeRemoval
 
     /// The nodes that differ from the others or cannot use the cluster's settings, and the versions that have lost.
     ///
@@ -27,6 +32,17 @@ struct ClusterFindings: Sendable {
                 remedy: "its log has the cause; correct or upgrade the node, or run `peerbuild config restore`"
             ).at(entry.name)
         }
+        if removal.refusal != nil {
+            findings.append(Finding(.error, .configuration, NodeRemoval.ownState, remedy: NodeRemoval.ownRemedy))
+        }
+        if let chosen = configuredPlatform,
+            !reports.entries.contains(where: { $0.content.settings.values[Self.platformKey] != nil })
+        {
+            findings.append(
+                Finding(
+                    .warning, .configuration, "the default platform is \(chosen), by a setting that no live node has",
+                    remedy: "set \(Self.platformKey) with `peerbuild config apply`"))
+        }
         let history: SettingsHistory = settings.history
         guard seesAll, let current = history.current else { return findings }
         return findings
@@ -38,6 +54,11 @@ struct ClusterFindings: Sendable {
                         "read it with `peerbuild config show \(lost.key.hex.prefix(12))`, and apply what you want to keep"
                 )
             }
+    }
+
+    /// The default platform, if a node's own setting has chosen it and the cluster's settings have none.
+    private var configuredPlatform: Platform? {
+        settings.live.current.document.sections.contains(Self.platformKey) ? nil : platform.configured
     }
 
     static func difference(in keys: [String]) -> Finding {
@@ -91,8 +112,14 @@ struct ClusterFindings: Sendable {
         }.sorted()
     }
 
-    /// The version of the settings, and the values of nodes that it replaces.
+    /// What applies to all nodes and is not in their own files.
     var notes: [String] {
+        versionNotes
+            + (configuredPlatform.map { ["default platform: \($0), by a node's own \(Self.platformKey)"] } ?? [])
+    }
+
+    /// The version of the settings, and the values of nodes that it replaces.
+    private var versionNotes: [String] {
         guard let version = settings.live.version else { return [] }
         let sections: Set<String> = settings.live.current.document.sections
         var nodes: [[String]: [String]] = [:]

@@ -59,7 +59,10 @@ extension Node: ClusterView {
         try await revocations.waitUntilRevoked(identity)
     }
 
-    package func waitAfterRestart() async -> String? { await revocationGate?.refusal() ?? settingsService.refusal }
+    package func waitAfterRestart() async -> String? {
+        if let refusal = status.findings.removal.refusal { return refusal }
+        return await revocationGate?.refusal() ?? settingsService.refusal
+    }
 
     package func waitForRevocations() async -> String? {
         if let refusal = await waitAfterRestart() { return refusal }

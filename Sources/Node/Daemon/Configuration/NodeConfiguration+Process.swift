@@ -41,7 +41,7 @@ extension NodeConfiguration {
             (SettingsDocument(), ["this program cannot read the cluster's settings"])
         }
         /// Whether `api.tlsCA` has a CA that `peerbuild cert init` did not make.
-        package var trustsExternalCA = false
+        package var trustsExternalCA: @Sendable () -> Bool = { false }
         /// Checks the certificates of the client API and of registries, for `peerbuild doctor`.
         package var checkCertificates: @Sendable () -> [Finding] = { [] }
         /// Creates the CA of one step's recording proxy.

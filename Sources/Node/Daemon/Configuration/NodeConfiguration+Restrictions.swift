@@ -8,8 +8,8 @@ extension NodeConfiguration {
 
     /// The problem of rules for the clients of an external CA where there is none; it needs `process`.
     package var externalAuthorityProblem: String? {
-        guard api.authenticatesClients, !process.trustsExternalCA else { return nil }
         guard !roles.scopes.isEmpty || !roles.read.isEmpty else { return nil }
+        guard api.authenticatesClients, !process.trustsExternalCA() else { return nil }
         return
             "roles.scopes and roles.read apply only to the certificates of an external CA, and \(api.tlsCA ?? "") has "
             + "none; add that CA, or remove the rules and use --role and --scope of `peerbuild cert issue`"

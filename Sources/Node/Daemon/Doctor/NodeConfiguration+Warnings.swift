@@ -70,7 +70,7 @@ extension NodeConfiguration {
                 "set --tlscacert, --tlscert and --tlskey"
             ),
             (
-                usesScopes && process.trustsExternalCA && roles.defaultRole != .noAccess && roles.scopes.isEmpty,
+                usesScopes && process.trustsExternalCA() && roles.defaultRole != .noAccess && roles.scopes.isEmpty,
                 "a certificate of the external CA that matches no rule gets the role \(roles.defaultRole.rawValue) in "
                     + "the root scope", "set --default-role none, and name the clients in [roles]"
             ),

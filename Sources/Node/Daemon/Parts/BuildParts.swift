@@ -16,6 +16,7 @@ internal import Worker
 
 /// The parts of a node that coordinate and record the builds of its own clients.
 struct BuildParts: Sendable {
+    let defaultPlatform: DefaultPlatform
     let scheduler: SchedulerShell
     let dispatcher: Dispatcher
     let contents: ContentDigests
@@ -58,7 +59,7 @@ struct BuildParts: Sendable {
                 usage: base.counters.scopes, jobs: base.jobs),
             blobs: base.stores.blobs, disk: cache.disk, shares: steps.shares, logger: base.logger)
         shownBuilds = DashboardBuilds(url: settings.dashboardLink(advertising: base.peers.address), dialer: cluster)
-        let defaultPlatform: DefaultPlatform = try await DefaultPlatform(
+        defaultPlatform = try await DefaultPlatform(
             own: settings.worker.platforms.first ?? .host, configured: settings.worker.defaultPlatform,
             selfID: base.root.selfID, hasFormerMembers: !base.peers.remembered.isEmpty,
             hasSeeds: !settings.cluster.join.isEmpty, maps: base.peers.maps)
@@ -68,7 +69,10 @@ struct BuildParts: Sendable {
             checkpointed: settings.cluster.replicatesContexts ? (base.stores, steps.mounts) : nil,
             observer: shownBuilds, usage: base.counters.scopes, jobs: base.jobs,
             settings: buildSettings,
-            catchUpWithSettings: { [service = base.settingsService] in try await service.catchUpForBuild() }
+            catchUpWithSettings: { [service = base.settingsService, removal = base.removal] in
+                if let refusal = removal.refusal { throw BuildError(refusal) }
+                try await service.catchUpForBuild()
+            }
         ) { [listing = CDIDeviceCache(settings.devices)] in
             listing.devices.map {
                 WorkerDescription.Device(name: $0.name, annotations: $0.annotations, isAllowed: $0.isAllowed)

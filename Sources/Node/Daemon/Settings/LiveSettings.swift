@@ -68,7 +68,9 @@ package final class LiveSettings: Sendable {
     /// Parses a text and keeps the result, so that the builds of nodes that use it before this one find it.
     @discardableResult
     func prepare(_ text: String) -> Snapshot {
-        let prepared: Snapshot = snapshot(Self.id(of: text)) ?? Snapshot(of: text, on: local.configuration)
+        // The cause of a problem may have been corrected, as in the file of the CAs.
+        let usable: Snapshot? = snapshot(Self.id(of: text)).flatMap { $0.problems.isEmpty ? $0 : nil }
+        let prepared: Snapshot = usable ?? Snapshot(of: text, on: local.configuration)
         state.withLock { $0.known[prepared.id] = prepared }
         return prepared
     }

@@ -44,18 +44,26 @@ struct SettingsChange: Sendable {
         var response: Peerbuild_V1_ApplySettingsResponse = try await check(
             request.text, of: name, certificate: certificate)
         guard !request.dryRun else { return response }
-        let added: [SettingsVersion] = try await service.map.update { table in
-            let next: SettingsVersion? = SettingsHistory(table.entries).version(
-                after: parent, text: request.text, author: name, time: UnixTime.seconds)
-            guard let next else { throw Self.conflict }
-            return [next]
-        }
-        response.nodes = UInt32(try await spread(added[0]))
-        response.version = Self.message(added[0], in: service.history)
+        let version: SettingsVersion = try await store(request.text, after: parent, by: name)
+        response.nodes = UInt32(try await spread(version))
+        response.version = Self.message(version, in: service.history)
         if let failure = await copy?.sync() {
             response.notes.append("the bucket has no copy yet, and the nodes keep trying: " + failure)
         }
         return response
+    }
+
+    /// Returns the new version, or the current one if a job has only applied the same file again.
+    private func store(_ text: String, after parent: Digest?, by author: String) async throws -> SettingsVersion {
+        let history: SettingsHistory = service.history
+        if let current = history.current, current.text == text, history.unacknowledged.isEmpty { return current }
+        let added: [SettingsVersion] = try await service.map.update { table in
+            let next: SettingsVersion? = SettingsHistory(table.entries).version(
+                after: parent, text: text, author: author, time: UnixTime.seconds)
+            guard let next else { throw Self.conflict }
+            return [next]
+        }
+        return added[0]
     }
 
     private static var conflict: BuildError {

@@ -24,6 +24,13 @@ package final class NodeRemoval: NodeComponent {
     /// The longest time for which some members have the new key and this node does not.
     private static let switchTimeout: Duration = .seconds(2)
 
+    /// The longest delay of a removal by a node that does not take the news.
+    private static let noticeTimeout: Duration = .milliseconds(500)
+
+    package static let ownState: String = "this node was removed from its cluster, and accepts no builds"
+    package static let ownRemedy: String =
+        "use another node; to add this machine again, stop its node, empty its root directory, and run `peerbuild join`"
+
     private let map: ReplicatedMap<RemovedNode>
     private let cluster: ClusterShell
     private let keys: KeyShell
@@ -44,6 +51,9 @@ package final class NodeRemoval: NodeComponent {
 
     package func isRemoved(_ node: PeerID) -> Bool { map.table[node] != nil }
 
+    /// The error for clients once this node knows of its own removal.
+    package var refusal: String? { isRemoved(cluster.selfID) ? "\(Self.ownState); \(Self.ownRemedy)" : nil }
+
     package func register(in services: inout PeerServiceRegistry) {
         services.register(unary: .removeNodes) { (request: Request, caller: PeerID) in
             try await self.carryOut(request, of: caller)
@@ -57,6 +67,7 @@ package final class NodeRemoval: NodeComponent {
         let newestFirst: [RemovedNode] = map.table.entries.sorted { ($0.time, $0.key) > ($1.time, $1.key) }
         map.remove(Array(newestFirst.dropFirst(StateLimit.removedNodes.capacity)))
         try await map.persist()
+        if let refusal { return logger.error("\(refusal)") }
         guard !request.key.isEmpty else { return }
         try await keys.replace(
             with: try ClusterKey(base64: request.key, place: "the new key"),
@@ -65,6 +76,7 @@ package final class NodeRemoval: NodeComponent {
 
     /// Lists the nodes that a removal concerns and, unless it is a dry run, carries it out.
     package func remove(_ request: Peerbuild_V1_RemoveNodesRequest) async throws -> Peerbuild_V1_RemoveNodesResponse {
+        if let refusal { throw BuildError(refusal) }
         let members: [Member] = await cluster.allMembers
         let removed: [RemovedNode] = try request.nodes.flatMap { try find($0, among: members) }
         guard !removed.isEmpty else { throw BuildError("name a node to remove; `peerbuild status` lists them") }
@@ -130,6 +142,10 @@ package final class NodeRemoval: NodeComponent {
             throw BuildError("the cluster has had that key before; make a new one with `peerbuild keygen`")
         }
         var request: Request = .with { $0.entries = removed.map { Data($0.encoded) } }
+        // An honest node then sends its clients elsewhere, instead of building alone.
+        _ = await removed.concurrentMap { [cluster, request] node -> Google_Protobuf_Empty? in
+            try? await cluster.call(.removeNodes, at: node.key, request, timeout: Self.noticeTimeout)
+        }
         try await carryOut(request, of: nil)
         logger.notice("removed nodes", metadata: ["nodes": "\(removed.map(\.name).joined(separator: ","))"])
         let refusing: Confirmations = try await cluster.askAll(.removeNodes, request, among: remaining)

@@ -103,7 +103,7 @@ extension PeerLinks {
                     telemetry.warn(
                         .connections,
                         "\(link.address.host) is refused: it has another cluster key or cluster name, or is no node; "
-                            + "give all nodes of a cluster the same --cluster-key-file and --cluster-name",
+                            + "give all nodes of a cluster the same --cluster-key-file and --cluster-name, or join with a new token",
                         link.address.host)
                 }
             } else if failure == .protocol2 {
