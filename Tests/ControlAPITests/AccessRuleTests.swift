@@ -20,7 +20,7 @@ struct AccessRuleTests {
     /// The methods that neither return nor change anything of a build.
     private static let unscoped = [
         "Control": "Info ListWorkers", "Content": "Status ListStatuses Write Abort", "TraceService": "Export",
-        "Health": "Check List Watch", "Cluster": "Diagnose",
+        "Health": "Check List Watch", "Cluster": "Diagnose", "Administration": "ClientAddresses",
     ]
 
     @Test func `every method and path below the admin role has a decision about scopes`() async throws {

@@ -51,7 +51,7 @@ struct ProxySandbox {
 
     /// Connects to these addresses, by default those of all nodes.
     func connect(_ addresses: [String]? = nil) async throws {
-        let result = try await peerbuild(["connect", "--in-order"] + (addresses ?? cluster.nodes.map(\.address)))
+        let result = try await peerbuild(["connect"] + (addresses ?? cluster.nodes.map(\.address)) + ["--in-order"])
         try #require(result.status == 0, "\(result)")
     }
 
