@@ -50,6 +50,7 @@ extension EndToEnd {
                     let (before, node) = (
                         try await bucket.objects(), try await bucket.cluster(environment: environment)["a"]
                     )
+                    #expect(try await node.apply("steps.cache-ttl = \"9h\"", in: bucket.workspace).status == 0)
                     #expect(try await project.build(at: node).layer != first.layer)
                     try await expect(condition, at: node)
                     #expect(try await node.command(["doctor"]).status == 1)

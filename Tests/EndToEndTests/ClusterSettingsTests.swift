@@ -96,6 +96,21 @@ extension EndToEnd {
             }
         }
 
+        @Test func `a node that cannot use the settings runs no step for its peers`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a"], in: workspace, slots: 0)
+                let a = try cluster["a"]
+                #expect(try await a.apply("roles.admin = [\"CN=ops\"]", in: workspace).status == 0)
+                let b = try TestNode(
+                    "b", in: workspace, join: [try await a.peerAddress()], keyFile: workspace.path + "/key",
+                    more: ["--addr", "tcp://127.0.0.1:\(try DockerRegistry.freePort())"])
+                try await b.start()
+                try await a.waitForMember("b", "alive", within: 60)
+                let built = try await a.build(try workspace.context("FROM base\nRUN true"), base: cluster.base)
+                #expect(built.errors.contains("node b cannot use the cluster's settings"), "\(built)")
+            }
+        }
+
         @Test func `roles apply from the next call, and a change that locks its author out is refused`() async throws {
             try await withWorkspace { workspace in
                 let certificates = try await TestCertificates.make("external", in: workspace)
@@ -140,6 +155,22 @@ extension EndToEnd {
             }
         }
 
+        @Test func `a node that has restarted refuses builds while its live peers do not answer`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, namespaces: true)
+                let (network, c) = (try #require(cluster.network), try cluster["c"])
+                try await c.crash()
+                try await network.cut(["a", "b"], from: ["c"], onlyTCP: true)
+                try await c.start()
+                for peer in ["a", "b"] { try await c.waitForMember(peer, "alive", within: 60) }
+                let context = try workspace.context("FROM base")
+                let refused = try await c.build(context, base: cluster.base)
+                #expect(refused.errors.contains("too few nodes answer to know the cluster's settings"), "\(refused)")
+                try await network.heal()
+                try await c.mustBuild(context, base: cluster.base)
+            }
+        }
+
         @Test(.enabled(if: TestBucket.Server.minio.executable != nil))
         func `the bucket gives the settings back to a pool with the cluster's key, and to no other`() async throws {
             try await TestBucket.with { bucket in
@@ -156,10 +187,28 @@ extension EndToEnd {
                 #expect(try await first.command(["keys", "rotate", "--out", workspace.path + "/new-key"]).status == 0)
                 try await first.crash()
 
-                #expect(try await start("again", keyFile: workspace.path + "/new-key").settings() == text)
-                #expect(
-                    try await start("other", keyFile: try await TestCluster.writeKey(in: workspace, as: "other-key"))
-                        .settings() == "")
+                let otherKey = try await TestCluster.writeKey(in: workspace, as: "other-key")
+                let other = try await start("other", keyFile: otherKey)
+                #expect(try await other.settings() == "")
+                let build = ["build", try workspace.context("FROM scratch\nCOPY Dockerfile /")]
+                var again = first
+                try await bucket.withOutage {
+                    again = try await start("again", keyFile: workspace.path + "/new-key")
+                    let refused = try await again.command(build)
+                    #expect(refused.errors.contains("does not know the cluster's settings"), "\(refused)")
+
+                    // A cluster that is known to have no settings restarts and grows without its bucket.
+                    try await other.stop()
+                    try await other.start()
+                    let added = try TestNode(
+                        "added", in: workspace, join: [try await other.peerAddress()], keyFile: otherKey,
+                        environment: bucket.environment)
+                    try await added.start()
+                    #expect(try await added.command(build).status == 0)
+                }
+                try await bucket.refresh(TestCluster(nodes: [again], base: BaseImage.make(in: workspace), network: nil))
+                #expect(try await again.command(build).status == 0)
+                #expect(try await again.settings() == text)
                 for object in try await bucket.objects() {
                     #expect(try await !bucket.read(object).contains(Array("private-mirror".utf8)))
                 }

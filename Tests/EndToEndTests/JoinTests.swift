@@ -60,6 +60,12 @@ extension EndToEnd {
 
                 for token in cluster.tokens { #expect(!(a.log + b.log).contains(Self.part(3, of: token))) }
                 #expect(!(a.log + b.log).contains("PRIVATE KEY"))
+                let key = workspace.path + "/rotated"
+                #expect(try await a.command(["keys", "rotate", "--out", key]).status == 0)
+                try await cluster.add("d", with: try await cluster.token(at: a), seeing: a)
+                let text = try workspace.text(of: key).trimmingCharacters(in: .newlines)
+                let hex = try #require(Data(base64Encoded: text)).map { String(format: "%02x", $0) }.joined()
+                for node in cluster.nodes { #expect(!node.log.contains(text) && !node.log.contains(hex)) }
             }
         }
 

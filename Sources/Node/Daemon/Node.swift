@@ -56,9 +56,7 @@ package final class Node: Sendable {
     package let cache: any LocalCache
     package let dashboard: DashboardService
     package let administration: any ClusterAdministration
-    let settingsService: SettingsService
-    /// Nil without a bucket or a cluster key.
-    let settingsCopy: SettingsCopy?
+    let settingsGate: SettingsGate
     let joins: JoinService
     let imageBackend: NodeImages
     let status: NodeStatus
@@ -106,9 +104,6 @@ package final class Node: Sendable {
                 ] + [own.history.archive].compactMap(\.self),
                 scopes: scopes, stores: stores, integrity: stored.integrity, cluster: cluster,
                 drainTimeout: settings.cluster.drainTimeout, jobs: jobs)
-        }
-        let settingsCopy: SettingsCopy? = stored.bucket.flatMap {
-            base.root.ringFile == nil ? nil : SettingsCopy(of: base.settingsService, in: $0, keys: peers.keys)
         }
         let findings: ClusterFindings = ClusterFindings(
             settings: base.settingsService, reports: base.reports, platform: own.defaultPlatform,
@@ -158,7 +153,7 @@ package final class Node: Sendable {
             sources.savedImages,
             // A drain copies no results to peers once the bucket has them.
             bucketService,
-            settingsCopy,
+            own.settingsGate.copy,
             recordServer,
             RecordReconciliation(
                 store: stores.records, records: records, fetcher: stored.fetcher, dialer: cluster, jobs: jobs,
@@ -250,10 +245,9 @@ package final class Node: Sendable {
             savedBlobs: sources.savedBlobs,
             pusher: sources.imagePush, activities: executor.activities, cluster: cluster)
         administration = NodeAdministration(
-            settings: SettingsChange(service: base.settingsService, cluster: cluster, copy: settingsCopy),
+            settings: SettingsChange(service: base.settingsService, cluster: cluster, copy: own.settingsGate.copy),
             tokens: joining.tokens, removal: base.removal, reports: base.reports)
-        settingsService = base.settingsService
-        self.settingsCopy = settingsCopy
+        settingsGate = own.settingsGate
         joins = joining.service
         self.settings = settings
         self.logger = logger

@@ -30,9 +30,10 @@ final class Command: @unchecked Sendable {  // Process is used by one test at a 
         process.arguments = program.hasPrefix("/") ? Array(arguments.dropFirst()) : arguments
         // Ignore the configuration file of the machine's own node. Older executables, which tests compare with, reject
         // "".
-        // A node would warn about the variables of the test suite.
+        // A node would warn about the variables of the test suite, and in CI a client would keep its contexts elsewhere.
         var inherited = ProcessInfo.processInfo.environment.filter {
             !$0.key.contains(/^PEERBUILD_(E2E|TEST_|TARGETS|BINARY|JOBS|UPDATE_|DIFFERENTIAL_|FILE_TREES_|REPEATS_)/)
+                && !$0.key.contains(/^(CI$|CI_|GITHUB_|RUNNER_)/)
         }
         inherited["PEERBUILD_CONFIG"] =
             FileManager.default.fileExists(atPath: "/etc/peerbuild/peerbuild.toml") ? "" : nil

@@ -61,15 +61,12 @@ extension Node: ClusterView {
 
     package func waitAfterRestart() async -> String? {
         if let refusal = status.findings.removal.refusal { return refusal }
-        return await revocationGate?.refusal() ?? settingsService.refusal
+        return await revocationGate?.refusal() ?? status.findings.settings.refusal
     }
 
     package func waitForRevocations() async -> String? {
         if let refusal = await waitAfterRestart() { return refusal }
-        if await revocations.waitUntilCurrent() {
-            if !peers.cluster.livePeerIDs.isEmpty { await settingsService.catchUpAfterStart() }
-            return settingsService.refusal
-        }
+        if await revocations.waitUntilCurrent() { return await settingsGate.refusalOfCall() }
         return "node \(settings.name) has not reached its cluster yet, so it does not know which clients are revoked; "
             + "try again, or use another node"
     }
@@ -96,7 +93,7 @@ extension Node: ClusterView {
 
     package func changeKeys(_ change: KeyChange) async throws -> [KeyView] {
         try await peers.keys.change(change)
-        await settingsCopy?.sync()
+        await settingsGate.copy?.sync()
         return await peers.keys.view
     }
 

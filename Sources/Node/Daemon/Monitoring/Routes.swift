@@ -50,7 +50,7 @@ package struct Routes: Sendable {
         case "/livez": return .text("ok")
         case "/readyz" where node.admissionGate.refusal != nil: return .text("draining", status: 503)
         case "/readyz" where node.status.findings.removal.refusal != nil: return .text("removed", status: 503)
-        case "/readyz" where node.settingsService.refusal != nil: return .text("cannot use the settings", status: 503)
+        case "/readyz" where node.settingsGate.refusal != nil: return .text("cannot use the settings", status: 503)
         case "/readyz": return node.isJoining ? .text("joining", status: 503) : .text("ok")
         case "/api/v1/load": return await node.loadResponse(query: request.query)
         case AccessRules.loginPath where node.settings.process.httpHasTLS:

@@ -17,6 +17,7 @@ internal import Worker
 /// The parts of a node that coordinate and record the builds of its own clients.
 struct BuildParts: Sendable {
     let defaultPlatform: DefaultPlatform
+    let settingsGate: SettingsGate
     let scheduler: SchedulerShell
     let dispatcher: Dispatcher
     let contents: ContentDigests
@@ -63,15 +64,19 @@ struct BuildParts: Sendable {
             own: settings.worker.platforms.first ?? .host, configured: settings.worker.defaultPlatform,
             selfID: base.root.selfID, hasFormerMembers: !base.peers.remembered.isEmpty,
             hasSeeds: !settings.cluster.join.isEmpty, maps: base.peers.maps)
+        let copy: SettingsCopy? = cache.bucket.flatMap {
+            base.root.ringFile == nil ? nil : SettingsCopy(of: base.settingsService, in: $0, keys: base.peers.keys)
+        }
+        settingsGate = SettingsGate(base.settingsService, copy: copy, cluster: cluster)
         controller = BuildController(
             coordinator: coordinator, scheduler: scheduler, name: settings.name,
             worker: settings.workerDescription(id: base.root.selfID), defaultPlatform: defaultPlatform,
             checkpointed: settings.cluster.replicatesContexts ? (base.stores, steps.mounts) : nil,
             observer: shownBuilds, usage: base.counters.scopes, jobs: base.jobs,
             settings: buildSettings,
-            catchUpWithSettings: { [service = base.settingsService, removal = base.removal] in
+            catchUpWithSettings: { [gate = settingsGate, removal = base.removal] in
                 if let refusal = removal.refusal { throw BuildError(refusal) }
-                try await service.catchUpForBuild()
+                if let refusal = await gate.refusalOfBuild() { throw BuildError(refusal) }
             }
         ) { [listing = CDIDeviceCache(settings.devices)] in
             listing.devices.map {

@@ -49,7 +49,7 @@ struct ClusterParts: Sendable {
         }
         let cluster = peers.cluster
         let reportRequests: LatestValue<Void> = LatestValue()
-        settingsService = try SettingsService(live, maps: peers.maps, cluster: cluster, logger: logger) {
+        settingsService = try SettingsService(live, maps: peers.maps, logger: logger) {
             [loadRequests] in
             reportRequests.put(())
             loadRequests.put(())

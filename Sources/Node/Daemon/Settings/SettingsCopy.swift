@@ -25,6 +25,7 @@ final class SettingsCopy: NodeComponent {
     private let bucket: BucketClient
     private let keys: KeyShell
     private let synced: Mutex<Synced?> = Mutex(nil)
+    private let hasTried: Atomic<Bool> = Atomic(false)
 
     init(of service: SettingsService, in bucket: BucketClient, keys: KeyShell) {
         self.service = service
@@ -40,6 +41,9 @@ final class SettingsCopy: NodeComponent {
 
     func stop(leaving: Bool) async { await sync() }
 
+    /// Waits for the first attempt with a usable bucket, so that the node's first clients get its versions.
+    func readOnce() async { if !hasTried.load(ordering: .relaxed) { await sync() } }
+
     /// Merges the bucket's versions with this node's, unless that was done for the current version and key.
     ///
     /// - Returns: the reason for a failure.
@@ -50,6 +54,7 @@ final class SettingsCopy: NodeComponent {
             return nil
         }
         guard bucket.isUsable else { return "the bucket cannot be read" }
+        defer { if !Task.isCancelled { hasTried.store(true, ordering: .relaxed) } }
         do {
             let version: Digest?? = try await withTimeout(Self.timeout) { [self] in try await merge(under: key) }
             guard let version else { return "the bucket did not answer in time" }
@@ -70,6 +75,10 @@ final class SettingsCopy: NodeComponent {
         }
         await service.map.update { _ in stored }
         try await service.map.persist()
+        if stored.isEmpty {
+            await service.copyRead.update { _ in [SettingsCopyRead()] }
+            try await service.copyRead.persist()
+        }
         let history: SettingsHistory = service.history
         guard let current = history.current, !stored.contains(current), !bucket.isReadOnly else {
             return history.current?.key

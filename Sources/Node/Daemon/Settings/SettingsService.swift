@@ -3,11 +3,9 @@ internal import Cluster
 internal import ClusterModel
 internal import ClusterSettings
 internal import Foundation
-internal import Interfaces
 internal import Logging
 internal import OCI
 internal import SwiftProtobuf
-internal import Synchronization
 internal import Tasks
 
 extension PeerService {
@@ -23,22 +21,21 @@ final class SettingsService: NodeComponent {
     typealias Entry = Peerbuild_Peer_V1_SettingsVersion
 
     static let mapName: String = "settings"
-    /// The time for which a node that may have missed a version waits for the other members.
+    /// The time for which a node waits for the other members, where another node or a later attempt can take over.
     static let catchUpTimeout: Duration = .seconds(6)
 
     let live: LiveSettings
     let map: ReplicatedMap<SettingsVersion>
-    private let cluster: ClusterShell
+    let copyRead: ReplicatedMap<SettingsCopyRead>
     private let additions: LatestValue<Void> = LatestValue()
-    private let hasCaughtUp: Atomic<Bool> = Atomic(false)
 
     /// Reads the stored versions and applies the current one; `changed` is called after each later change.
     init(
-        _ live: LiveSettings, maps: ReplicatedMaps, cluster: ClusterShell, logger: Logger,
+        _ live: LiveSettings, maps: ReplicatedMaps, logger: Logger,
         changed: @escaping @Sendable () -> Void
     ) throws {
         self.live = live
-        self.cluster = cluster
+        copyRead = try maps.open(SettingsCopyRead.self, named: SettingsCopyRead.mapName)
         // A node that had lost the settings would admit clients and builds that they restrict.
         map = try maps.open(SettingsVersion.self, named: Self.mapName, isEssential: true) { [additions] _, table in
             additions.put(())
@@ -66,27 +63,21 @@ final class SettingsService: NodeComponent {
 
     func run() async { await additions.forEach { [self] in map.remove(history.surplus) } }
 
-    // MARK: Catching up
-
-    /// Waits until a node that has just started has the version of its peers.
-    func catchUpAfterStart() async {
-        guard !map.hasCaughtUp, !hasCaughtUp.load(ordering: .relaxed) else { return }
-        if await map.catchUp(within: Self.catchUpTimeout) { hasCaughtUp.store(true, ordering: .relaxed) }
-    }
-
-    /// Waits until the node has the current version for a new build, and throws if it cannot use that.
-    func catchUpForBuild() async throws {
-        await catchUpAfterStart()
-        if await cluster.hasJustResumed() { _ = await map.catchUp(within: Self.catchUpTimeout) }
-        if let refusal { throw BuildError(refusal) }
-    }
-
-    /// Prepares the settings with which a peer's build has started, if the cluster still has them.
-    func fetch(_ id: SettingsID?) async {
-        guard id != nil, live.snapshot(id) == nil else { return }
-        _ = await map.catchUp(within: Self.catchUpTimeout)
-        if let version = history.versions.first(where: { LiveSettings.id(of: $0.text) == id }) {
-            live.prepare(version.text)
+    /// Prepares the settings with which a peer's build has started, and returns why this node cannot run its steps.
+    ///
+    /// A build that is older than all versions which the cluster keeps gets the current one.
+    func fetch(_ id: SettingsID?) async -> String? {
+        let name: String = live.local.configuration.name
+        if id != nil, live.snapshot(id) == nil {
+            let isCurrent: Bool = await map.catchUp(within: Self.catchUpTimeout)
+            if let version = history.versions.first(where: { LiveSettings.id(of: $0.text) == id }) {
+                live.prepare(version.text)
+            } else if !isCurrent || history.versions.count < SettingsHistory.versionsMax {
+                return "node \(name) does not have the cluster's settings of this build yet; try again"
+            }
+        }
+        return (live.snapshot(id) ?? live.current).problems.first.map {
+            "node \(name) cannot use the cluster's settings: \($0)"
         }
     }
 

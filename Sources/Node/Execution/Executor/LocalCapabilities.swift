@@ -21,15 +21,15 @@ package final class LocalCapabilities: NodeComponent {
     private let steps: ContainerExecutor
     /// The `[scope]` tables that this node applies.
     package let scopes: LiveSetting<ScopePolicies>
-    /// Gets a build's settings from the cluster, if this node lacks them.
-    let fetchSettings: @Sendable (SettingsID?) async -> Void
+    /// Gets a build's settings from the cluster if this node lacks them, and returns why it cannot use them.
+    let fetchSettings: @Sendable (SettingsID?) async -> String?
     private let detected = Mutex<(capabilities: NodeCapabilities, memory: NodeMemory?, at: ContinuousClock.Instant)?>(
         nil)
 
     /// `configured` has the node's id, name, labels, platforms and the entitlements that it allows.
     package init(
         _ configured: NodeInfo, devices: CDIDeviceCache, steps: ContainerExecutor, scopes: LiveSetting<ScopePolicies>,
-        fetchSettings: @escaping @Sendable (SettingsID?) async -> Void
+        fetchSettings: @escaping @Sendable (SettingsID?) async -> String?
     ) {
         self.fetchSettings = fetchSettings
         self.scopes = scopes

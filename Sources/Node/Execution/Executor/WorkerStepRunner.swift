@@ -90,7 +90,9 @@ package struct WorkerStepRunner: StepRunner {
     package func supervise(
         _ execution: StepRun, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
     ) async throws -> StepRequest.Outcome {
-        await capabilities.fetchSettings(execution.build.settings)
+        if let reason = await capabilities.fetchSettings(execution.build.settings) {
+            return .failed(VertexFailure(reason, cause: .node(.other)))
+        }
         guard await capabilities.admits(execution.request, awaitsProbe: !dialer.livePeers.isEmpty) else {
             return rejection
         }

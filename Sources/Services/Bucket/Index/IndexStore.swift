@@ -21,7 +21,7 @@ final class IndexStore: Sendable {
     /// Other clusters and CI runners may share the bucket, and could otherwise change the settings or create a join token.
     private static let clusterMaps: Set = [
         DrainNotice.map, "mount-holders", "default-platform", "settings", "node-reports", "join-tokens",
-        "removed-nodes",
+        "removed-nodes", "settings-copy-read",
     ]
 
     private struct State {
