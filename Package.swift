@@ -128,7 +128,7 @@ let package = Package(
             "Interfaces", in: "Sources/Model",
             [
                 "Admission", "Authorization", "ClusterModel", "GoFormats", "LLB", "OCI", "PathPatterns",
-                "SourcePolicies", "Tasks", protobuf,
+                "SourcePolicies", "Tasks", "Transfer", protobuf,
             ]),
         target("LLB", in: "Sources/Model", ["GoFormats", "OCI", protobuf]),
         target("OCI", in: "Sources/Model", ["COpenSSL", "GoFormats"], settings: core),
@@ -322,8 +322,9 @@ let package = Package(
             [
                 "Admission", "Authorization", "CacheMap", "CacheMiss", "ClusterModel", "DashboardModel",
                 "DockerfileFrontend",
-                "FileSync", "GarbageCollection", "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos",
-                "SourcePolicies", "Tasks", "Telemetry", grpcCore, grpcProtobuf, logging, protobuf,
+                "FileSync", "GarbageCollection", "GoFormats", "GRPCTransport", "ImageDiff", "Interfaces", "LLB", "OCI",
+                "Protos",
+                "SourcePolicies", "Tasks", "Telemetry", "Transfer", grpcCore, grpcProtobuf, logging, protobuf,
             ]),
         target(
             "FileSync", in: "Sources/API",
@@ -436,7 +437,7 @@ let package = Package(
             [
                 "Admission", "Authorization", "CacheMap", "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection",
                 "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SeedFixtures", "SourcePolicies",
-                "Tasks", "Telemetry", grpcCore, logging, protobuf,
+                "Tasks", "Telemetry", "Transfer", grpcCore, logging, protobuf,
             ]),
         tests(
             "DaemonTests",
@@ -485,7 +486,7 @@ let package = Package(
         tests("HTTPTests", ["Admission", "HTTP", "IPAddresses", "RegistryFixtures"]),
         tests("IPAddressesTests", ["IPAddresses"]),
         tests("ImageCatalogTests", ["Authorization", "ClusterModel", "ImageCatalog", "Interfaces", "OCI"]),
-        tests("ImageDiffTests", ["Archive", "ImageDiff", "OCI", "Transfer"]),
+        tests("ImageDiffTests", ["Archive", "ClusterModel", "ImageDiff", "OCI", "Transfer"]),
         tests(
             "ImageTests",
             [

@@ -30,7 +30,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
                 subcommands: [
                     ConnectCommand.self, BuildCommand.self, AttachCommand.self, CancelCommand.self, ReplayCommand.self,
                     WhyCommand.self,
-                    ExplainCommand.self, HistoryCommand.self, ImageCommand.self,
+                    ExplainCommand.self, DiffCommand.self, WasteCommand.self, HistoryCommand.self, ImageCommand.self,
                 ]),
             CommandGroup(
                 name: "Cluster",

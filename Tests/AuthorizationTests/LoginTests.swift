@@ -26,6 +26,36 @@ import Testing
         }
     }
 
+    @Test func `trusted-events gives only the listed events the scope of their base branch, and no administrator`()
+        throws
+    {
+        var trusting = rule(.github, ["repository": "acme/shop"])
+        let queue = "refs/heads/gh-readonly-queue/main/pr-7-9f"
+        let table: [(trusted: String, event: String, ref: String, scope: String)] = [
+            ("merge_group", "merge_group", queue, "shop/main"),
+            ("merge_group", "merge_group", "refs/heads/main", "shop/main/run-9"),
+            ("merge_group", "pull_request", "refs/pull/7/merge", "shop/main/pr-7"),
+            ("pull_request", "pull_request", "refs/pull/7/merge", "shop/main"),
+            ("pull_request", "merge_group", queue, "shop/main/run-9"),
+            ("pull_request", "pull_request_target", "refs/heads/main", "shop/main/run-9"),
+        ]
+        for (trusted, event, ref, scope) in table {
+            trusting.trustedEvents = [trusted]
+            let token = ["repository": "acme/shop", "event_name": event, "ref": ref, "base_ref": "main", "run_id": "9"]
+            let identity = try trusting.identity(for: token)
+            #expect(identity?.scope.path == scope && identity?.role == .build)
+        }
+        #expect(trusting.trustWarning?.contains("without review") == true)
+        trusting.isUntrusted = true
+        #expect(trusting.problem?.contains("both") == true)
+        trusting.isUntrusted = nil
+        trusting.trustedEvents = ["workflow_run"]
+        #expect(trusting.problem?.contains("\"workflow_run\"") == true)
+        var other = rule(.gitlab, ["project_id": "1"])
+        other.trustedEvents = ["merge_group"]
+        #expect(other.problem?.contains("only the provider github") == true)
+    }
+
     @Test func `only trusted GitHub events get the scope of their branch`() throws {
         let table: [(event: String, ref: String, scope: String?)] = [
             ("push", "refs/heads/main", "shop/main"), ("push", "refs/tags/main", nil),

@@ -14,7 +14,7 @@ struct AccessRuleTests {
         Ping Inputs ResolveImageConfig ResolveSourceMeta Solve Evaluate ReadFile ReadDir StatFile NewContainer \
         ReleaseContainer ExecProcess ReadFileContainer ReadDirContainer StatFileContainer Warn Return
         """,
-        "Content": "Info List Read", "Builds": "Watch Attach Why HandOver Cancel",
+        "Content": "Info List Read", "Builds": "Watch Attach Why Repeats Diff Waste HandOver Cancel",
         "Cluster": "Status Explain DiskUsage IssueToken WhoAmI", "Images": "List Inspect Remove Push",
     ]
     /// The methods that neither return nor change anything of a build.

@@ -8,6 +8,7 @@ import SourcePolicies
 import SwiftProtobuf
 import Synchronization
 import Tasks
+import Transfer
 
 /// A scriptable backend that records every call and builds nothing.
 final class RecordingBackend: BuildBackend {
@@ -30,6 +31,8 @@ final class RecordingBackend: BuildBackend {
         platforms: [Platform(os: "linux", architecture: "amd64")], version: "0.1.0")
     let behaviour: Behaviour
     private let state = Mutex<[RecordingBuild]>([])
+
+    func manifest(of layer: Digest, from holders: [PeerID]) -> LayerManifest? { nil }
 
     func revoke(_ selection: ResultSelection) -> (generation: Int64, failure: String?) { (1, nil) }
 

@@ -24,6 +24,8 @@ extension EndToEnd {
             for (client, isVisible) in [("main", true), ("new-pr", false), ("new-team", false)] {
                 let explained = try await teams.workspace.run(teams.command(["explain"], by: client))
                 #expect((explained.status == 0) == isVisible, "\(client): \(explained.errors)")
+                let repeats = try await teams.workspace.check(teams.command(["why", "--repeats"], by: client))
+                #expect(repeats.contains(" 0 builds") != isVisible, "\(client): \(repeats)")
                 let status = try await teams.workspace.check(teams.command(["status", "--format", "json"], by: client))
                 #expect(status.contains("shop") == isVisible, "\(client): \(status)")
             }

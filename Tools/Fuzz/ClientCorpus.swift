@@ -199,9 +199,12 @@ enum ClientCorpus {
         op inputs{digest:"@1" index:0}
         Build Exporters{Type:"image" Attrs{key:"name" value:"b:1"} Attrs{key:"save" value:"true"}}
         Builds.Why step:"" ref:"REF" against:"REF"
+        Builds.Repeats step:"a"
+        Builds.Diff first:"REF" second:"REF" platform:"linux/amd64" path:"/a"
+        Builds.Waste ref:"REF" platform:"linux/amd64"
         Builds.Revoke ref:"REF" scope:"a" since:1 before:2 dry_run:true
         Cluster.Status
-        Cluster.Explain ref:"REF"
+        Cluster.Explain ref:"REF" sizes:true
         Cluster.IssueToken scope:"a" repositories:"b" ttl_seconds:1 dashboard:false
         Cluster.DiskUsage filter:"type==regular" scope:"/"
         Cluster.Prune scope:"a" prune{filter:"id!=a" keepDuration:1 reservedSpace:1 maxUsedSpace:1 minFreeSpace:1}

@@ -9,10 +9,12 @@ internal import HTTP
 internal import History
 internal import Interfaces
 internal import LLB
+internal import OCI
 internal import Protos
 internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
+internal import Transfer
 internal import Worker
 
 /// A node in this process, which receives the calls of a `ClientInput` at its socket.
@@ -41,6 +43,9 @@ final class FuzzedNode: Sendable {
     /// The calls of `peerbuild.v1`, which are made when the build has a record and has saved its image.
     private static let afterBuild: [String: any Message.Type] = [
         "Builds.Why": Peerbuild_V1_WhyRequest.self,
+        "Builds.Repeats": Peerbuild_V1_RepeatsRequest.self,
+        "Builds.Diff": Peerbuild_V1_DiffRequest.self,
+        "Builds.Waste": Peerbuild_V1_WasteRequest.self,
         "Builds.Revoke": Peerbuild_V1_RevokeRequest.self,
         "Cluster.Status": Peerbuild_V1_StatusRequest.self,
         "Cluster.Explain": Peerbuild_V1_ExplainRequest.self,
@@ -185,6 +190,7 @@ final class FuzzedNode: Sendable {
             return try await node.builds.beginBuild(request)
         }
 
+        func manifest(of layer: Digest, from holders: [PeerID]) -> LayerManifest? { nil }
         func revoke(_ selection: ResultSelection) -> (generation: Int64, failure: String?) { (0, nil) }
     }
 }

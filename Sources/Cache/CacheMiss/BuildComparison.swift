@@ -28,6 +28,8 @@ package struct BuildComparison: Sendable {
         self.earlier = earlier.map { ($0, StepMatching.counterparts(of: build.inputs.steps, in: $0.inputs.steps)) }
     }
 
+    func name(ofStep index: Int) -> String { build.inputs.steps[index].name }
+
     /// Returns the reasons for a step's cache miss and the build it was compared with.
     ///
     /// A step that did not run has no reasons.
@@ -103,6 +105,16 @@ private struct DependencyWalk {
             + (rest > 0 ? [CacheMissReason(.more, "", "and \(rest) more")] : [])
     }
 
+    /// All changes in Git's own directory are one reason, which comes with every commit.
+    private static func reason(_ path: String, _ change: String) -> CacheMissReason {
+        let names: [Substring] = path.split(separator: "/")
+        guard let end = names.firstIndex(of: ".git"), end < names.count - 1 else {
+            return CacheMissReason(.file, path, "\(path) \(change)")
+        }
+        let directory: String = names[...end].joined(separator: "/")
+        return CacheMissReason(.file, directory, "\(directory) changed; add it to .dockerignore if no step reads it")
+    }
+
     private static func unchanged(_ outcome: StepRecord.Outcome) -> CacheMissReason {
         switch outcome {
         case .failed: CacheMissReason(.neverBuilt, "", "nothing changed, but the step failed in the earlier build")
@@ -144,7 +156,7 @@ private struct DependencyWalk {
             let changes = new.inputs.listings[listing].changes(since: old.inputs.listings[earlier])
             // If the source paths changed, that reason already explains the different files.
             if !found.contains(where: { $0.step == index && $0.reason.subject == "the source" }) {
-                found += changes.map { (index, CacheMissReason(.file, $0.path, "\($0.path) \($0.text)")) }
+                found += changes.map { (index, Self.reason($0.path, $0.text)) }
             }
             if input.isContent || !changes.isEmpty { return }
         }

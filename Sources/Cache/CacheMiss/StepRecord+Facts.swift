@@ -84,20 +84,24 @@ extension StepRecord {
         kind = "file"
         var (sources, targets, owners, modes, patterns) = ([String](), [String](), [String](), [String](), [String]())
         var texts = DigestHasher()
+        var time: Int64 = 0
         for action in file.actions {
             name(input: action.input, "base")
             name(input: action.secondaryInput, "source")
             switch action.action {
             case .copy(let copy):
+                time = max(time, copy.timestamp)
                 sources.append(copy.src)
                 targets.append(copy.dest)
                 owners.append(Self.text(of: copy.owner))
                 modes.append(copy.modeStr.isEmpty && copy.mode >= 0 ? String(copy.mode, radix: 8) : copy.modeStr)
                 patterns += copy.includePatterns + copy.excludePatterns.map { "!" + $0 }
             case .mkfile(let made):
+                time = max(time, made.timestamp)
                 targets.append(made.path)
                 texts.update([UInt8](made.data))
             case .mkdir(let directory):
+                time = max(time, directory.timestamp)
                 targets.append(directory.path)
                 owners.append(Self.text(of: directory.owner))
             case .rm(let removal): targets.append(removal.path)
@@ -114,6 +118,7 @@ extension StepRecord {
             let text = values.filter { seen.insert($0).inserted }.joined(separator: " ")
             if !text.isEmpty { add(.option, subject, displayValue: text) }
         }
+        if time > 0 { add(.variable, "SOURCE_DATE_EPOCH", displayValue: "\(time / 1_000_000_000)") }
         add(.command, "the inline text", hidden: texts.finish().hex)
     }
 

@@ -26,7 +26,8 @@ package enum AccessRules {
         "opentelemetry.proto.collector.trace.v1.TraceService": [.build: ["Export"]],
         "grpc.health.v1.Health": [.read: ["Check", "List", "Watch"]],
         "peerbuild.v1.Builds": [
-            .read: ["Watch", "Attach", "Why"], .build: ["HandOver", "Cancel"], .admin: ["Revoke"],
+            .read: ["Watch", "Attach", "Why", "Repeats", "Diff", "Waste"], .build: ["HandOver", "Cancel"],
+            .admin: ["Revoke"],
         ],
         "peerbuild.v1.Images": [.read: ["List", "Inspect"], .build: ["Remove", "Push"]],
         "peerbuild.v1.Administration": [

@@ -90,6 +90,8 @@ package struct LoginRule: Sendable, Hashable {
     package var scope = ""
     /// Whether all its jobs get an untrusted child scope, as pull requests always do; nil if the rule does not say.
     package var isUntrusted: Bool?
+    /// The GitHub events whose jobs get `scope` itself instead of a child.
+    package var trustedEvents: [String] = []
 
     /// The starts of the names of scopes that belong to one pull request, run, guest or tag.
     package static let childPrefixes = ScopePolicies.untrustedPrefixes + ["tag-"]
@@ -107,6 +109,7 @@ package struct LoginRule: Sendable, Hashable {
             return "has the scope \"\(scope)\", which must be \(CacheScope.syntax); a name can be {CLAIM}, "
                 + "pr-{CLAIM}, run-{CLAIM} or tag-{CLAIM}"
         }
+        if let problem = trustedEventsProblem { return problem }
         if provider == .oidc { return genericProblem(hasChild: names.contains(where: Self.isChild)) }
         guard owner.isEmpty, name == nil else { return "has owner or name, which only the provider oidc uses" }
         guard claims.contains(where: { provider.limitsOwner(claim: $0.key, pattern: $0.value) }) else {
@@ -114,6 +117,25 @@ package struct LoginRule: Sendable, Hashable {
                 + "add \(provider.ownerClaimExample) to its claims"
         }
         return nil
+    }
+
+    private var trustedEventsProblem: String? {
+        guard !trustedEvents.isEmpty else { return nil }
+        guard provider == .github else { return "has trusted-events, which only the provider github uses" }
+        guard isUntrusted != true else { return "has both trusted-events and untrusted; remove one of them" }
+        return trustedEvents.first { !TokenProvider.trustableEvents.contains($0) }.map {
+            "has \"\($0)\" in trusted-events, which can only have merge_group and pull_request"
+        }
+    }
+
+    /// Who can decide the results of its scope because of `trustedEvents`, worded to follow its name.
+    package var trustWarning: String? {
+        guard !trustedEvents.isEmpty else { return nil }
+        let who: String =
+            trustedEvents.contains("pull_request")
+            ? "everyone who can push a branch, without review," : "approved code, even if it leaves the merge queue,"
+        return "lets \(who) decide the results of the scope \(scope), read what its builds made with secrets, and "
+            + "replace its saved images"
     }
 
     private func genericProblem(hasChild: Bool) -> String? {
@@ -153,7 +175,7 @@ package struct LoginRule: Sendable, Hashable {
         guard isMatch, var names = scopeNames(substituting: value),
             let rest = provider == .oidc ? identityName(substituting: { value($0).map(Self.namePart) }) : ""
         else { return nil }
-        if let child = job.childScope { names.append(child) }
+        if let child = job.childScope, job.trustableEvent.map(trustedEvents.contains) != true { names.append(child) }
         if isUntrusted == true, CacheScope(names.joined(separator: "/")).map(policies.isUntrusted) != true {
             names.append("run-untrusted")
         }
@@ -169,7 +191,8 @@ package struct LoginRule: Sendable, Hashable {
                 "the name \(ClientIdentity.escaped(full)) has more than \(RevokedIdentity.nameBytesMax) bytes; "
                     + "have an administrator use a shorter claim in the rule's name")
         }
-        return ClientIdentity(name: full, role: child.isEmpty ? role : min(role, .build), scope: scope)
+        return ClientIdentity(
+            name: full, role: child.isEmpty && job.childScope == nil ? role : min(role, .build), scope: scope)
     }
 
     /// Returns the name that a rule of the provider `oidc` gives to the claims, whether or not they match it.

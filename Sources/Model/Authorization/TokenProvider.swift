@@ -14,6 +14,8 @@ package enum TokenProvider: String, Sendable, CaseIterable {
         var claims: [String: String]
         /// The name of the job's own scope below the rule's, if it builds a tag or may run code of strangers.
         var childScope: String?
+        /// The one of `trustableEvents` that has started it.
+        var trustableEvent: String?
     }
 
     /// The issuers that everyone can get tokens from, and that have a provider of their own.
@@ -26,6 +28,8 @@ package enum TokenProvider: String, Sendable, CaseIterable {
         "iss", "aud", "typ", "ver", "scope", "scp", "acr", "amr", "nonce", "email_verified",
     ]
 
+    /// The GitHub events whose jobs a rule can give its own scope, because only people with write access get a token there.
+    static let trustableEvents: [String] = ["merge_group", "pull_request"]
     /// The events that need write access to the repository; any other one, also a future one, is untrusted.
     private static let githubEvents = ["push", "schedule", "workflow_dispatch", "repository_dispatch", "release"]
     /// `parent_pipeline` is missing, because the parent can be the pipeline of a merge request.
@@ -41,15 +45,18 @@ package enum TokenProvider: String, Sendable, CaseIterable {
             claims["branch"] = Self.text(after: "refs/heads/", in: token["ref"])
             claims["tag"] = Self.text(after: "refs/tags/", in: token["ref"])
             var child = Self.githubEvents.contains(event) ? Self.tagScope(claims) : "run-" + LoginRule.scopeName(run)
+            var trustable: String?
             if event == "pull_request", let rest = Self.text(after: "refs/pull/", in: token["ref"]) {
+                trustable = event
                 child = "pr-" + LoginRule.scopeName(String(rest.prefix { $0 != "/" }))
                 claims["branch"] = token["base_ref"]
             }
             // A merge queue builds on the branch gh-readonly-queue/BASE/pr-NUMBER-COMMIT.
             if event == "merge_group", let rest = Self.text(after: "gh-readonly-queue/", in: claims["branch"]) {
+                trustable = event
                 claims["branch"] = rest.lastIndex(of: "/").map { String(rest[..<$0]) }
             }
-            return Job(name: "github:" + repository, claims: claims, childScope: child)
+            return Job(name: "github:" + repository, claims: claims, childScope: child, trustableEvent: trustable)
         case .gitlab:
             guard let project = token["project_path"], let source = token["pipeline_source"],
                 let pipeline = token["pipeline_id"]

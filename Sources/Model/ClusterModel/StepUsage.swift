@@ -3,6 +3,25 @@ package struct StepUsage: Hashable, Sendable {
     /// More than any machine has, but small enough that the sum over all steps of a node cannot overflow.
     package static let bytesMax: Int64 = 1 << 46
 
+    /// The state of a container that is still running.
+    package struct Sample: Hashable, Sendable {
+        package static let programsMax: Int = 8
+
+        /// The CPUs that it has used since the sample before.
+        package var cpus: Double
+        package var memoryBytes: Int64
+        /// The names of its processes, without their arguments, which may be secret.
+        package var programs: [String]
+
+        package init(cpus: Double, memoryBytes: Int64, programs: [String]) {
+            self.cpus = cpus
+            self.memoryBytes = memoryBytes
+            self.programs = programs
+        }
+    }
+
+    /// Nil once the run has ended.
+    package var sample: Sample?
     /// The time for which the container ran.
     package var seconds = 0.0
     package var cpuSeconds = 0.0

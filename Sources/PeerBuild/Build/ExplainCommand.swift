@@ -8,31 +8,95 @@ internal import SwiftProtobuf
 /// `peerbuild explain`.
 struct ExplainCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "explain", abstract: "Show where each step of a build ran, and why")
+        commandName: "explain", abstract: "Show the time, the size and the node of each step of a build")
 
     @OptionGroup var node: ConnectionFlags
     @Option(help: "Format the output") var format = OutputFormat.table
-    @Argument(help: "Reference of the build (default: the one that finished last)") var build: String?
+    @Flag(help: "Also show the scheduler's scores and the transfers") var verbose: Bool = false
+    @Argument(help: "Reference of the build, or its start (default: the one that finished last)") var build: String?
 
     func run() async throws {
-        let request = Peerbuild_V1_ExplainRequest.with { $0.ref = build ?? "" }
-        let response = try await node.call("explain") { try await $0.cluster.explain(request, options: $1) }
-        Terminal.printResult(format == .json ? try response.jsonString() : Self.table(response))
+        let response: Peerbuild_V1_ExplainResponse = try await node.withAnyNode { connection in
+            func explain(_ reference: String) async throws -> Peerbuild_V1_ExplainResponse {
+                let request: Peerbuild_V1_ExplainRequest = .with {
+                    $0.ref = reference
+                    $0.sizes = true
+                }
+                return try await connection.call("explain") { try await $0.cluster.explain(request, options: $1) }
+            }
+            // A node knows its own builds without asking its peers, of which some may hang.
+            do { return try await explain(build ?? "") } catch {
+                let whole: String = try await HistoryCommand.reference(startingWith: build ?? "", at: connection)
+                guard whole != build ?? "" else { throw error }
+                return try await explain(whole)
+            }
+        }
+        Terminal.printResult(format == .json ? try response.jsonString() : Self.table(response, isVerbose: verbose))
     }
 
-    static func table(_ response: Peerbuild_V1_ExplainResponse, columns: Int = Terminal.resultColumns) -> String {
-        let rows = response.vertices.map { vertex in
-            [
-                vertex.node, vertex.outcome, String(format: "%.1fs", vertex.seconds),
-                vertex.cpuSeconds > 0 ? String(format: "%.1fs", vertex.cpuSeconds) : "",
-                vertex.peakMemoryBytes > 0 ? ByteSize.format(Int64(clamping: vertex.peakMemoryBytes)) : "",
-                ByteSize.format(Int64(clamping: vertex.bytesPulled)), "\(vertex.attempts)",
-                ScreenText.cut(vertex.name, to: columns), vertex.shortOf.joined(separator: ", "),
-                vertex.candidates.sorted { $0.scoreSeconds < $1.scoreSeconds }.map(candidate).joined(separator: " "),
-                vertex.starts.count > 1 ? vertex.starts.map { "\($0.node) (\($0.cause))" }.joined(separator: ", ") : "",
-                vertex.starts.last?.cacheMounts.joined(separator: "; ") ?? "",
-            ]
+    private typealias Column = (header: String, cell: (Peerbuild_V1_VertexReport) -> String)
+
+    static func table(
+        _ response: Peerbuild_V1_ExplainResponse, isVerbose: Bool = false, columns: Int = Terminal.resultColumns
+    ) -> String {
+        var all: [Column] = [
+            ("NODE", \.node), ("OUTCOME", \.outcome),
+            ("TIME", { String(format: "%.1fs", $0.seconds) + ($0.onCriticalPath ? "*" : "") }),
+            ("CPU", { $0.cpuSeconds > 0 ? String(format: "%.1fs", $0.cpuSeconds) : "" }),
+            ("MEMORY", { $0.peakMemoryBytes > 0 ? ReportText.size($0.peakMemoryBytes) : "" }),
+            ("ADDED", { $0.hasBytesAdded ? ReportText.size($0.bytesAdded) : "" }),
+            ("CHANGE", { $0.bytesChange != 0 ? ReportText.change($0.bytesChange) : "" }),
+            ("FILES", { $0.hasFilesAdded ? "\($0.filesAdded)" : "" }),
+        ]
+        if isVerbose { all += [("PULLED", { ReportText.size($0.bytesPulled) }), ("ATTEMPTS", { "\($0.attempts)" })] }
+        all.append(("STEP", { ScreenText.cut($0.name, to: columns) }))
+        var notes: [Column] = [
+            ("NOW", { $0.hasRunning ? state($0.running) : "" }),
+            (
+                "STARTS",
+                { $0.starts.count > 1 ? $0.starts.map { "\($0.node) (\($0.cause))" }.joined(separator: ", ") : "" }
+            ),
+            ("CACHE MOUNTS", { $0.starts.last?.cacheMounts.joined(separator: "; ") ?? "" }),
+            ("SHORT OF", { $0.shortOf.joined(separator: ", ") }),
+        ]
+        if isVerbose {
+            notes.append(
+                (
+                    "CANDIDATES",
+                    { $0.candidates.sorted { $0.scoreSeconds < $1.scoreSeconds }.map(candidate).joined(separator: " ") }
+                ))
         }
+        let shown: [Column] = (all + notes).filter { column in response.vertices.contains { !column.cell($0).isEmpty } }
+        let table: String = TextTable.format(
+            shown.map(\.header), response.vertices.map { vertex in shown.map { $0.cell(vertex) } },
+            overflowing: notes.map { .below($0.header) } + [
+                .hidden("PULLED"), .hidden("ATTEMPTS"), .hidden("FILES"), .below("STEP"),
+            ],
+            columns: columns)
+        let previous: String = response.previous.isEmpty ? "" : ", sizes compared with \(response.previous)"
+        let times: String =
+            "total \(ReportText.time(response.seconds)), critical path (*) \(ReportText.time(response.criticalPathSeconds)), "
+            + "export \(ReportText.time(response.exportSeconds))"
+        let heading: [String] = [
+            times, "build \(response.ref), coordinator \(response.coordinator)\(previous)",
+            isVerbose ? transfers(of: response) : "executed \(response.executed), cached \(response.cached)",
+        ]
+        return
+            (heading.flatMap { ReportText.lines($0, columns: columns) } + [table]
+            + ReportText.notes(response.notes, columns: columns))
+            .joined(separator: "\n")
+    }
+
+    /// Says whether a step works or waits.
+    private static func state(_ step: Peerbuild_V1_RunningStep) -> String {
+        let programs: String = step.programs.isEmpty ? "" : step.programs.joined(separator: ", ") + "; "
+        let age: String = TextTable.span(step.silentSeconds)
+        let output: String =
+            step.lastOutput.isEmpty ? "no output for \(age)" : "last output \(age) ago: \(step.lastOutput)"
+        return programs + String(format: "%.1f", step.cpus) + " CPUs, \(ReportText.size(step.memoryBytes)); " + output
+    }
+
+    private static func transfers(of response: Peerbuild_V1_ExplainResponse) -> String {
         let executed = response.vertices.filter { $0.outcome == "executed" }
         let attempts = executed.reduce(0) { $0 + Int($1.attempts) }
         let amplification = executed.isEmpty ? 1 : Double(attempts) / Double(executed.count)
@@ -45,7 +109,7 @@ struct ExplainCommand: AsyncParsableCommand {
             .sorted { $0.key < $1.key }
             .map { "\($0.key) \(ByteSize.format(Int64(clamping: $0.value)))" }.joined(separator: ", ")
         let bucket = Int64(clamping: response.bucketBytes)
-        let sums = """
+        return """
             executed \(response.executed), cached \(response.cached), \
             moved \(ByteSize.format(Int64(clamping: response.bytesPulled)))\
             \(served.isEmpty ? "" : " (served by \(served))"), \
@@ -55,21 +119,6 @@ struct ExplainCommand: AsyncParsableCommand {
             \(bucket > 0 ? "bucket \(ByteSize.format(bucket)), " : "")\
             amplification \(String(format: "%.2f", amplification))
             """
-        let attemptsOverflow: TextTable.Overflow = attempts > executed.count ? .below("ATTEMPTS") : .hidden("ATTEMPTS")
-        let header = [
-            "NODE", "OUTCOME", "TIME", "CPU", "MEMORY", "PULLED", "ATTEMPTS", "STEP", "SHORT OF", "CANDIDATES",
-        ]
-        let notes = ["STARTS", "CACHE MOUNTS"].enumerated().filter { index, _ in
-            rows.contains { !$0[header.count + index].isEmpty }
-        }
-        let table = TextTable.format(
-            header + notes.map(\.element),
-            rows.map { row in row.prefix(header.count) + notes.map { row[header.count + $0.offset] } },
-            overflowing: notes.map { .below($0.element) }
-                + [.below("CANDIDATES"), .below("SHORT OF"), attemptsOverflow, .hidden("PULLED")],
-            columns: columns)
-        return ["build \(response.ref), coordinator \(response.coordinator)", sums]
-            .map { TextTable.paragraph($0, columns: columns) + "\n" }.joined() + table
     }
 
     /// Formats a candidate, such as `a:0.3s(queue 0.2s, pull 1.2MB)`.

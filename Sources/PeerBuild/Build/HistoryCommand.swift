@@ -17,7 +17,7 @@ struct HistoryCommand: ParsableCommand {
 
     /// Enough to read all records from the other nodes.
     private static let timeout = Duration.seconds(120)
-    private static let buildHelp: ArgumentHelp = "Reference of the build (default: the newest build)"
+    private static let buildHelp: ArgumentHelp = "Reference of the build, or its start (default: the newest build)"
 
     /// Returns the matching records, newest first.
     static func records(
@@ -46,10 +46,26 @@ struct HistoryCommand: ParsableCommand {
         }
     }
 
+    /// Returns the reference that starts with a text; the text itself if none does.
+    static func reference(startingWith text: String, at connection: NodeConnection) async throws -> String {
+        guard !text.isEmpty, text.allSatisfy({ $0.isASCII && ($0.isLetter || $0.isNumber || "-_".contains($0)) }),
+            try await records(at: connection, reference: text, limit: 1).isEmpty
+        else { return text }
+        let found: [String] = try await records(at: connection, filters: ["ref~=^" + text], limit: 4).map(\.ref)
+        guard found.count < 2 else {
+            throw CommandError(
+                usage:
+                    "several builds start with \(text), such as \(found.joined(separator: ", ")); give more of the reference"
+            )
+        }
+        return found.first ?? text
+    }
+
     private static func record(of build: String?, at connection: NodeConnection) async throws -> Record {
         // An empty value, as from an unset shell variable, must not select another build.
         guard build != "" else { throw CommandError(usage: "the reference of the build is empty") }
-        if let record = try await records(at: connection, reference: build ?? "", limit: 1).first { return record }
+        let whole: String = try await reference(startingWith: build ?? "", at: connection)
+        if let record = try await records(at: connection, reference: whole, limit: 1).first { return record }
         guard let build else { throw CommandError("the history has no builds") }
         throw CommandError("no live node has a record of build \(build); `peerbuild history ls` lists the builds")
     }
@@ -60,7 +76,8 @@ struct HistoryCommand: ParsableCommand {
             commandName: "ls", abstract: "List the builds of all nodes, newest first", aliases: ["list"])
 
         @OptionGroup var node: ConnectionFlags
-        @Option(help: "Filter the builds, such as status==error or startedAt>24h") var filter: [String] = []
+        @Option(help: "Filter the builds, such as status==error, image==NAME or startedAt>24h") var filter: [String] =
+            []
         @Option(help: "List at most this many builds") var limit: Int32 = 50
         @Option(help: "Format the output") var format = OutputFormat.table
 
@@ -81,7 +98,8 @@ struct HistoryCommand: ParsableCommand {
             let rows = records.map { record -> [String] in
                 [
                     record.ref, record.name, record.status, TextTable.age(now - record.createdAt.timeIntervalSince1970),
-                    record.durationText, "\(record.numCachedSteps)/\(record.numTotalSteps)",
+                    record.durationText,
+                    record.hasCompletedAt ? "\(record.numCachedSteps)/\(record.numTotalSteps)" : "",
                 ] + (hasOwners ? [record.scope, record.identity] : [])
             }
             return TextTable.format(
@@ -134,14 +152,23 @@ struct HistoryCommand: ParsableCommand {
         @Argument(help: buildHelp) var build: String?
 
         func run() async throws {
-            let found = try await node.withAnyNode { try await record(of: build, at: $0) }
+            let found: Record = try await node.withAnyNode { connection in
+                var found: Record = try await record(of: build, at: connection)
+                // A record gets its counts when the build ends.
+                if !found.hasCompletedAt, let steps = await connection.report(of: found.ref)?.vertices {
+                    found.numTotalSteps = Int32(clamping: steps.count)
+                    found.numCompletedSteps = Int32(clamping: steps.count { $0.outcome != "unfinished" })
+                    found.numCachedSteps = Int32(clamping: steps.count { $0.outcome.hasPrefix("cached") })
+                }
+                return found
+            }
             Terminal.printResult(format == .json ? found.json.text : Self.text(found))
         }
 
         static func text(_ record: Record) -> String {
             func pairs(_ values: [String: String]) -> [String] { values.map { "\($0)=\($1)" }.sorted() }
-            let steps =
-                "\(record.numCompletedSteps) of \(record.numTotalSteps) completed, \(record.numCachedSteps) cached"
+            let total: String = record.hasCompletedAt ? "\(record.numTotalSteps)" : "at least \(record.numTotalSteps)"
+            let steps = "\(record.numCompletedSteps) of \(total) completed, \(record.numCachedSteps) cached"
             var fields = [
                 ("Build", record.ref), ("Name", record.name), ("Status", record.status),
                 ("Error", record.error.message), ("Started", record.createdAt.text), ("Duration", record.durationText),

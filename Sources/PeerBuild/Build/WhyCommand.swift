@@ -12,18 +12,39 @@ struct WhyCommand: AsyncParsableCommand {
     @OptionGroup var node: ConnectionFlags
     @Option(help: "Reference of the build (default: the last build with a matching step)") var build: String?
     @Option(help: "Reference of the build to compare with (default: the last similar build)") var against: String?
+    @Flag(help: "Show the steps that have cost most, and how much of their output equals their previous run")
+    var repeats: Bool = false
     @Option(help: "Format the output") var format = OutputFormat.table
     @Argument(help: "Part of the step's name, such as make or 3/5 (default: all steps that ran)")
     var step: [String] = []
 
-    func run() async throws {
-        let request = Peerbuild_V1_WhyRequest.with {
-            $0.step = step.joined(separator: " ")
-            $0.ref = build ?? ""
-            $0.against = against ?? ""
+    func validate() throws {
+        if repeats, build != nil || against != nil {
+            throw ValidationError("--repeats covers all recent builds; remove --build and --against")
         }
+    }
+
+    private func showRepeats() async throws {
+        let request: Peerbuild_V1_RepeatsRequest = .with { $0.step = step.joined(separator: " ") }
+        let response: Peerbuild_V1_RepeatsResponse = try await node.withAnyNode { connection in
+            try await connection.call("why", timeout: .seconds(60)) {
+                try await $0.builds.repeats(request, options: $1)
+            }
+        }
+        Terminal.printResult(format == .json ? try response.jsonString() : RepeatsReport.text(response))
+    }
+
+    func run() async throws {
+        guard !repeats else { return try await showRepeats() }
         let response = try await node.withAnyNode { connection in
-            try await connection.call("why") { try await $0.builds.why(request, options: $1) }
+            let own: String = try await HistoryCommand.reference(startingWith: build ?? "", at: connection)
+            let other: String = try await HistoryCommand.reference(startingWith: against ?? "", at: connection)
+            let request = Peerbuild_V1_WhyRequest.with {
+                $0.step = step.joined(separator: " ")
+                $0.ref = own
+                $0.against = other
+            }
+            return try await connection.call("why") { try await $0.builds.why(request, options: $1) }
         }
         Terminal.printResult(
             format == .json ? try response.jsonString() : Self.text(response, columns: Terminal.resultColumns))
@@ -37,6 +58,18 @@ struct WhyCommand: AsyncParsableCommand {
         func add(_ text: String, indent: Int) {
             lines += ScreenText.wrapped(text, to: columns - indent).map { String(repeating: " ", count: indent) + $0 }
         }
+        for cause in response.causes {
+            lines.append("")
+            for reason in cause.reasons {
+                add((reason.origin.isEmpty ? "" : reason.origin + ": ") + reason.text, indent: 0)
+            }
+            add("\(ReportText.count(cause.stepCount, "step")) ran for \(ReportText.time(cause.seconds)):", indent: 2)
+            lines += cause.steps.map { "    " + ScreenText.cut($0, to: columns - 4) }
+            if cause.stepCount > cause.steps.count {
+                add("and \(Int(cause.stepCount) - cause.steps.count) more", indent: 4)
+            }
+        }
+        guard response.causes.isEmpty else { return lines.joined(separator: "\n") }
         for step in response.steps {
             lines += ["", ScreenText.cut(step.name, to: columns)]
             let compared = against.count > 1 && !step.against.isEmpty ? " (compared with \(step.against))" : ""

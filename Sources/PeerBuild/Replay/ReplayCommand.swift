@@ -1,11 +1,9 @@
 internal import ArgumentParser
 internal import Client
-internal import Files
 internal import Foundation
 internal import Glibc
 internal import ImageDiff
 internal import Interfaces
-internal import Logging
 internal import OCI
 internal import Provenance
 internal import Registry
@@ -48,7 +46,8 @@ struct ReplayCommand: AsyncParsableCommand {
             }
             return platform
         }
-        let image = try await StoredImage(in: try await store(credentials, scratch), platform: wanted)
+        let image = try await StoredImage(
+            in: ImageLocation.store(options.image, config: options.config, credentials, scratch), platform: wanted)
         let recorded = try Self.recorded(image)
         let archive = options.verify ? try scratch.make() + "/image.tar" : nil
         let system = BuildPlan.ClientSystem(
@@ -88,32 +87,5 @@ struct ReplayCommand: AsyncParsableCommand {
     private static func recorded(_ image: StoredImage) throws -> RecordedBuild {
         guard let statement = image.provenance else { throw StoredImageError.noProvenance }
         return try RecordedBuild(statement: statement)
-    }
-
-    /// Opens the image: a file or directory with that name if there is one, or else a registry.
-    private func store(_ credentials: DockerConfig, _ scratch: ScratchDirectories) async throws -> any ImageStore {
-        let layout = "oci-layout://"
-        let name: String = String(options.image.trimmingPrefix(layout))
-        let status = stat.of(name, followingLinks: true)
-        if status?.isDirectory == false { return try LayoutStore(archive: name, into: try scratch.make()) }
-        if status != nil || options.image.hasPrefix(layout) {
-            let layout = try ImageLayout(name)
-            return LayoutStore(directory: layout.directory, root: layout.digest)
-        }
-        let text: String = String(name.trimmingPrefix("docker-image://"))
-        let reference: Reference
-        do { reference = try Reference(parsing: text) } catch { throw CommandError(usage: "\(error)") }
-        let hosts: [String: RegistryHostConfiguration] =
-            try options.config.map(ConfigurationFile.read)?.registries ?? [:]
-        let client = RegistryClient(
-            configuration: RegistryConfiguration(hosts: hosts),
-            logger: Logger(label: "peerbuild") { _ in SwiftLogNoOpLogHandler() })
-        let credentialSource = ClosureCredentials { host in
-            try await credentials.credentials(forHost: host)
-        } token: { request in
-            credentials.registryToken(forHost: request.host).map { RegistryToken(text: $0) }
-        }
-        return try await RegistryStore(
-            client.repository(of: reference, credentials: credentialSource), layersIn: try scratch.make())
     }
 }

@@ -30,7 +30,7 @@ extension ImageDifference {
     package init(of first: StoredImage, and now: StoredImage) async throws {
         self.init(
             layerCounts: (first.layers.count, now.layers.count),
-            settings: Self.settings(of: first.configurationText, and: now.configurationText))
+            settings: Self.settings(of: first.configurationText, and: now.configurationText).map(\.name))
         let steps = Self.steps(of: first)
         let (old, new) = (first.configuration.rootfs.diffIDs, now.configuration.rootfs.diffIDs)
         for index in 0..<min(old.count, new.count) where old[index] != new[index] {
@@ -42,7 +42,7 @@ extension ImageDifference {
     }
 
     /// Returns each layer's instruction, or its number if the image's history is incomplete.
-    private static func steps(of image: StoredImage) -> [String] {
+    static func steps(of image: StoredImage) -> [String] {
         let made = (image.configuration.history ?? []).filter { $0.emptyLayer != true }
         return image.layers.indices.map { index in
             let text = made.count == image.layers.count ? made[index].createdBy ?? "" : ""
@@ -52,9 +52,11 @@ extension ImageDifference {
 
     private static let ignoredFields: Set<String> = ["created", "history", "rootfs"]
 
-    static func settings(of first: [UInt8], and now: [UInt8]) -> [String] {
+    /// Returns the fields in which two configurations differ, with their values as JSON; a missing one is empty.
+    package static func settings(of first: [UInt8], and now: [UInt8]) -> [(name: String, before: String, after: String)]
+    {
         func text(_ value: Any) -> Data? {
-            try? JSONSerialization.data(withJSONObject: [value], options: .sortedKeys)
+            try? JSONSerialization.data(withJSONObject: [value], options: [.sortedKeys, .withoutEscapingSlashes])
         }
         func members(_ bytes: [UInt8]) -> [String: Data?] {
             var all = (try? JSONSerialization.jsonObject(with: Data(bytes))) as? [String: Any] ?? [:]
@@ -66,6 +68,11 @@ extension ImageDifference {
             return members
         }
         let (then, again) = (members(first), members(now))
-        return Set(then.keys).union(again.keys).filter { then[$0] != again[$0] }.sorted()
+        func shown(_ array: Data??) -> String {
+            String(decoding: array??.dropFirst().dropLast() ?? Data(), as: UTF8.self)
+        }
+        return Set(then.keys).union(again.keys).filter { then[$0] != again[$0] }.sorted().map {
+            ($0, shown(then[$0]), shown(again[$0]))
+        }
     }
 }

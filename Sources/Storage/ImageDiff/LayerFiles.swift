@@ -1,7 +1,7 @@
 internal import Archive
 internal import Files
 package import OCI
-internal import Transfer
+package import Transfer
 
 /// The entries of a layer, by path.
 package struct LayerFiles: Sendable {
@@ -23,6 +23,33 @@ package struct LayerFiles: Sendable {
 
         package var description: String { String(decoding: bytes, as: UTF8.self) }
 
+        /// Nil for the root.
+        var parent: Path? {
+            guard bytes.count > 1, let slash = bytes.lastIndex(of: UInt8(ascii: "/")) else { return nil }
+            return Path(Array(bytes[..<max(1, slash)]))
+        }
+
+        /// The rest of its last name, if that starts with `.wh.`.
+        var whiteoutName: ArraySlice<UInt8>? {
+            let name: ArraySlice<UInt8> = bytes[(bytes.lastIndex(of: UInt8(ascii: "/")).map { $0 + 1 } ?? 0)...]
+            return name.starts(with: ".wh.".utf8) ? name.dropFirst(4) : nil
+        }
+
+        /// Whether it is this path or one below it.
+        func contains(_ other: Path) -> Bool {
+            other.bytes.starts(with: bytes)
+                && (bytes.count == 1 || other.bytes.count == bytes.count
+                    || other.bytes[bytes.count] == UInt8(ascii: "/"))
+        }
+
+        /// Creates an absolute path from a name in an archive or from a user.
+        init(cleaning text: [UInt8]) {
+            let names: [[UInt8]] = text.split(separator: UInt8(ascii: "/")).map { Array($0) }.filter {
+                $0 != [UInt8(ascii: ".")]
+            }
+            bytes = [UInt8(ascii: "/")] + names.joined(separator: [UInt8(ascii: "/")])
+        }
+
         package static func < (left: Path, right: Path) -> Bool { left.bytes.lexicographicallyPrecedes(right.bytes) }
     }
 
@@ -35,8 +62,13 @@ package struct LayerFiles: Sendable {
         var target: [UInt8] = []
         var device: [UInt32] = []
         var attributes: [ExtendedAttribute] = []
+        /// Comparable only among layers from archives, or among those from manifests.
         var content: Digest?
+        var size: Int64 = 0
         var modified: FileTime
+
+        var isDirectory: Bool { kind == TarEntry.Kind.directory.rawValue }
+        var isHardLink: Bool { kind == TarEntry.Kind.hardlink.rawValue }
     }
 
     /// The difference of one path between two layers.
@@ -49,6 +81,9 @@ package struct LayerFiles: Sendable {
     }
 
     private(set) var files: [Path: File] = [:]
+    /// The paths that it deletes from lower layers, and the directories whose contents there it hides.
+    private(set) var whiteouts: [Path] = []
+    private(set) var opaqueDirectories: [Path] = []
     private var contentBytes: Int64 = 0
     private var metadataBytes = 0
 
@@ -61,15 +96,50 @@ package struct LayerFiles: Sendable {
         }
     }
 
+    /// Takes the entries of a manifest.
+    package init(_ manifest: LayerManifest) {
+        files.reserveCapacity(manifest.entries.count)
+        for entry in manifest.entries {
+            let path: Path = Path([UInt8(ascii: "/")] + entry.path)
+            var file: File = File(
+                kind: 0, mode: entry.mode, owner: [entry.uid, entry.gid], attributes: entry.attributes,
+                modified: entry.modified)
+            let kind: TarEntry.Kind
+            switch entry.kind {
+            case .whiteout:
+                whiteouts.append(path)
+                continue
+            case .directory(let isOpaque):
+                if isOpaque { opaqueDirectories.append(path) }
+                kind = .directory
+            case .file(let size, let content): (kind, file.size, file.content) = (.file, size, content.digest)
+            case .hardlink(let target): (kind, file.target) = (.hardlink, target)
+            case .symlink(let target): (kind, file.target) = (.symlink, target)
+            case .characterDevice(let major, let minor): (kind, file.device) = (.characterDevice, [major, minor])
+            case .blockDevice(let major, let minor): (kind, file.device) = (.blockDevice, [major, minor])
+            case .fifo: kind = .fifo
+            }
+            file.kind = kind.rawValue
+            files[path] = file
+        }
+    }
+
+    /// Notes what an archive's entry deletes, if its name is that of a whiteout.
+    private mutating func noteWhiteout(at path: Path) {
+        guard let directory = path.parent, let name = path.whiteoutName else { return }
+        if name.elementsEqual(".wh..opq".utf8) {
+            opaqueDirectories.append(directory)
+        } else {
+            whiteouts.append(Path(cleaning: directory.bytes + [UInt8(ascii: "/")] + name))
+        }
+    }
+
     private mutating func read(_ path: String, _ expected: Digest) throws {
         let stream = ArchiveStream(try OpenFile(path), .hashed)
         var reader = TarReader(stream)
         while let entry = try reader.next() {
-            var name = entry.name[...]
-            while name.starts(with: Array("./".utf8)) { name = name.dropFirst(2) }
-            while name.last == UInt8(ascii: "/") { name = name.dropLast() }
-            while name.first == UInt8(ascii: "/") { name = name.dropFirst() }
-            let path = Path([UInt8(ascii: "/")] + name)
+            let path = Path(cleaning: entry.name)
+            noteWhiteout(at: path)
             // Reject duplicates: a hard link between two entries of one name would keep the first entry's content.
             if let first = files[path], first.kind != entry.kind.rawValue || entry.kind != .directory {
                 throw StoredImageError.corrupt(expected, "it has the file \(path) twice")
@@ -98,6 +168,7 @@ package struct LayerFiles: Sendable {
             kind: entry.kind.rawValue, mode: entry.mode, owner: [entry.uid, entry.gid], target: entry.linkName,
             device: [entry.major, entry.minor], attributes: entry.attributes, modified: entry.modified)
         guard entry.kind == .file else { return file }
+        file.size = entry.size
         var hasher = DigestHasher()
         var position: Int64 = 0
         /// Holes of sparse files are zeros.
@@ -128,7 +199,7 @@ package struct LayerFiles: Sendable {
         return changes
     }
 
-    private static func change(_ first: File, _ now: File) -> Change {
+    static func change(_ first: File, _ now: File) -> Change {
         guard first.kind == now.kind else { return .changed(["type"]) }
         var parts: [String] = []
         if first.content != now.content { parts.append("contents") }

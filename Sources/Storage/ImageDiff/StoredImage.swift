@@ -22,7 +22,7 @@ package struct StoredImage: Sendable {
     /// Reads the image for `platform`; without one, the only image or that for this machine.
     ///
     /// - Throws: `StoredImageError` if the image is missing or corrupt; the store's errors.
-    package init(in store: any ImageStore, platform wanted: Platform?) async throws {
+    package init(in store: any ImageStore, platform wanted: Platform?, readsProvenance: Bool = true) async throws {
         let root = try await store.document(store.root)
         var entry: Digest = store.root
         var statements: Digest?
@@ -45,7 +45,7 @@ package struct StoredImage: Sendable {
                 entry, "it has \(layers.count) layers, but its config has a different number of diff ids")
         }
         self.store = store
-        provenance = try await Self.provenance(statements, in: store)
+        provenance = try await Self.provenance(readsProvenance ? statements : nil, in: store)
     }
 
     private static func choose(among images: [Descriptor], for wanted: Platform?) throws -> Descriptor {

@@ -28,6 +28,7 @@ final class ResourceMonitor {
         var scopeTimeout: Duration?
         var reportCPUTime: (@Sendable (Duration) -> Void)?
         var reportCPUs: (@Sendable (Double) -> Void)?
+        var reportSample: (@Sendable (StepUsage) -> Void)?
 
         fileprivate var diskInterval: Duration { min(freeSpace.interval, disk?.interval ?? freeSpace.interval) }
     }
@@ -37,6 +38,9 @@ final class ResourceMonitor {
     private static let memoryInterval = Duration.milliseconds(250)
     /// The first interval between measurements of the CPUs; each further one is longer, up to `memoryInterval`.
     private static let cpuIntervalMin: Duration = .milliseconds(50)
+    private static let sampleInterval: Duration = .seconds(2)
+    /// A sample reads the names of this many of the newest processes.
+    private static let sampledProcessesMax: Int = 64
     /// A smaller change in the use of CPUs is not reported.
     private static let cpusChangeMin: Double = 0.05
 
@@ -60,6 +64,7 @@ final class ResourceMonitor {
     private var cpuWait: CPUWaitMonitor
     private var cpuReadAt: SuspendingClock.Instant
     private var processBytesMax: Int64 = 0
+    private var lastSample: (elapsed: Duration, cpuTime: Duration) = (.zero, .zero)
 
     init(_ subject: Subject) {
         self.subject = subject
@@ -112,6 +117,9 @@ final class ResourceMonitor {
                 subject.cgroup, unreclaimableBytes: memoryMonitor.unreclaimableBytes,
                 hasOwnMemoryLimit: subject.ownMemoryBytes != nil)
         }
+        if start.duration(to: now) >= lastSample.elapsed + Self.sampleInterval {
+            sample(after: start.duration(to: now))
+        }
         if now >= diskDue {
             subject.freeSpace.sample()
             if violation == nil, let limit = subject.disk?.exceededLimit() { violation = .disk(limit) }
@@ -125,6 +133,23 @@ final class ResourceMonitor {
             violation = .scopeTimeout(limit)
         }
         return violation != nil
+    }
+
+    private func sample(after elapsed: Duration) {
+        let before: (elapsed: Duration, cpuTime: Duration) = exchange(&lastSample, with: (elapsed, cpuTime))
+        guard let report = subject.reportSample else { return }
+        var programs: [String] = []
+        for process in subject.cgroup.processes.sorted().suffix(Self.sampledProcessesMax) {
+            guard let line = FileDescriptor.text(at: "/proc/\(process)/comm") else { continue }
+            let name: String = String(line.dropLast())
+            if !programs.contains(name) { programs.append(name) }
+        }
+        var current: StepUsage = usage
+        current.sample = StepUsage.Sample(
+            cpus: (cpuTime - before.cpuTime) / (elapsed - before.elapsed),
+            memoryBytes: memoryMonitor.unreclaimableBytes,
+            programs: programs.suffix(StepUsage.Sample.programsMax))
+        report(current)
     }
 
     /// Makes the last measurements after the container has exited by itself, while its cgroup exists.

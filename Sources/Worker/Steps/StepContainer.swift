@@ -183,7 +183,7 @@ final class StepContainer {
             endsAtOOMKill: !isInsecure, timeout: timeout,
             freeSpace: FreeSpaceMonitor(root: executor.configuration.root), disk: disk, writes: mounts.writes,
             scopeTimeout: request.context.build?.stepTimeout, reportCPUTime: request.context.reportCPUTime,
-            reportCPUs: request.share.reportCPUs)
+            reportCPUs: request.share.reportCPUs, reportSample: request.share.reportSample)
     }
 
     /// Stops the recording proxy or the egress filter after the container has exited, and returns the proxy's capture.

@@ -1,6 +1,6 @@
 package import GRPCCore
 internal import Interfaces
-internal import Protos
+package import Protos
 internal import SwiftProtobuf
 
 /// The failure of a call other than a build, with the node's message.
@@ -60,7 +60,7 @@ extension NodeConnection {
     /// Fetches a build's report.
     ///
     /// Returns nil on a timeout, or from a buildkitd.
-    func report(of reference: String) async -> Peerbuild_V1_ExplainResponse? {
+    package func report(of reference: String) async -> Peerbuild_V1_ExplainResponse? {
         try? await cluster.explain(.with { $0.ref = reference }, options: Self.options(timeout: Self.reportTimeout))
     }
 

@@ -117,6 +117,9 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     ) async throws -> Peerbuild_V1_CancelResponse {
         let viewer = try context.viewer
         let history = VisibleHistory(history, to: viewer)
+        let client: ClientIdentity = try context.client
+        let author: String = client == .unauthenticatedAdmin ? context.callerName : client.name
+        let reason: String = "the build was cancelled with `peerbuild cancel` by " + ClientIdentity.escaped(author)
         // Recorded first, because the call takes effect even if its client does not wait for the result.
         try authorizer.audit(
             "cancelling", in: context,
@@ -135,7 +138,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 let hadActivities = await authorizer.cluster.stopActivities(of: request.ref, in: viewer.scope)
                 // Repeated, because the build may have failed over and its earlier coordinator may be back. It also
                 // makes the nodes reject the build if its client fails over later. A build may have no record.
-                let isRunning = await running.cancel(request.ref, in: viewer.scope, reason: "")
+                let isRunning = await running.cancel(request.ref, in: viewer.scope, reason: reason)
                 if hadActivities, !isRunning { return .init() }
                 hasCancelled = hasCancelled || isRunning
                 switch step {
@@ -161,10 +164,34 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     }
 
     func why(request: Peerbuild_V1_WhyRequest, context: ServerContext) async throws -> Peerbuild_V1_WhyResponse {
-        do {
-            return try await CacheMissQuery(history: VisibleHistory(history, to: context.viewer)).answer(
+        try await answering(context) {
+            try await CacheMissQuery(history: $0.history).answer(
                 step: request.step, build: request.ref.isEmpty ? nil : request.ref,
                 against: request.against.isEmpty ? nil : request.against)
+        }
+    }
+
+    func repeats(
+        request: Peerbuild_V1_RepeatsRequest, context: ServerContext
+    ) async throws -> Peerbuild_V1_RepeatsResponse {
+        try await answering(context) { await RepeatsQuery(builds: $0).answer(step: request.step) }
+    }
+
+    func diff(request: Peerbuild_V1_DiffRequest, context: ServerContext) async throws -> Peerbuild_V1_DiffResponse {
+        try await answering(context) { try await ImageQuery(builds: $0).diff(request) }
+    }
+
+    func waste(request: Peerbuild_V1_WasteRequest, context: ServerContext) async throws -> Peerbuild_V1_WasteResponse {
+        try await answering(context) { try await ImageQuery(builds: $0).waste(request) }
+    }
+
+    /// Runs a query on the builds that the client may see.
+    private func answering<Answer>(
+        _ context: ServerContext, _ query: (RecordedBuilds) async throws -> Answer
+    ) async throws -> Answer {
+        do {
+            return try await query(
+                RecordedBuilds(history: VisibleHistory(history, to: context.viewer), backend: backend))
         } catch let error as BuildError {
             throw RPCError(code: .notFound, message: error.message)
         }

@@ -5,6 +5,7 @@ internal import Interfaces
 internal import OCI
 internal import Protos
 internal import SwiftProtobuf
+internal import Tasks
 
 /// Explains the cache misses of a finished build from the cluster's history (`peerbuild why`).
 ///
@@ -17,6 +18,9 @@ struct CacheMissQuery: Sendable {
     static let comparedMax = 4
     /// The most steps per answer.
     static let stepsMax = 50
+    /// The most steps whose causes are summed, and the most that one cause names.
+    private static let causedStepsMax: Int = 1_000
+    private static let namedMax: Int = 5
     /// The values of arguments with these words in their names are hidden, even if the record has them.
     private static let hiddenWords = ["key", "auth"]
 
@@ -57,17 +61,62 @@ struct CacheMissQuery: Sendable {
             message.node = step.node
             message.outcome = step.outcome.rawValue
             message.against = against ?? ""
-            message.reasons = reasons.map { reason in
-                .with {
-                    $0.kind = reason.kind.rawValue
-                    $0.subject = reason.subject
-                    $0.text = reason.text
-                    $0.origin = reason.origin
-                }
-            }
+            message.reasons = reasons.map(Self.message)
             response.steps.append(message)
         }
+        if step.isEmpty { response.causes = await causes(of: places, in: requested, record.entry, comparison) }
         return response
+    }
+
+    private static func message(_ reason: CacheMissReason) -> Peerbuild_V1_WhyResponse.Reason {
+        .with {
+            $0.kind = reason.kind.rawValue
+            $0.subject = reason.subject
+            $0.text = reason.text
+            $0.origin = reason.origin
+        }
+    }
+
+    private func causes(
+        of places: [Int], in build: BuildComparison.Build, _ entry: HistoryEntry, _ comparison: BuildComparison
+    ) async -> [Peerbuild_V1_WhyResponse.Cause] {
+        var seconds: [String: Double] = [:]
+        if let record = HistoryRecord.message(entry), let report = await ReportQuery.stored(entry, record, in: history)
+        {
+            for vertex in report.vertices { seconds[vertex.digest] = vertex.seconds }
+        }
+        let causes: [Peerbuild_V1_WhyResponse.Cause] = comparison.causes(ofSteps: places.prefix(Self.causedStepsMax))
+            .map { cause in
+                let steps: [StepRecord] = cause.steps.map { build.inputs.steps[$0] }
+                return .with {
+                    $0.reasons = cause.reasons.map(Self.message)
+                    $0.steps = steps.prefix(Self.namedMax).map(\.name)
+                    $0.stepCount = UInt32(steps.count)
+                    $0.seconds = steps.reduce(0) { $0 + (seconds[$1.digest] ?? 0) }
+                }
+            }
+        return Array(causes.sorted { $0.seconds > $1.seconds }.prefix(Self.stepsMax))
+    }
+
+    /// Returns the most frequent reason for the runs of a step, which are given newest first.
+    func usualCause(of runs: [(build: HistoryEntry, step: String)]) async -> String? {
+        let builds: [BuildComparison.Build?] = await runs.concurrentMap { run -> BuildComparison.Build? in
+            guard let record = Self.record(run.build) else { return nil }
+            return try? await read(record)
+        }
+        var reasons: [CacheMissReason] = []
+        for (index, run) in runs.dropLast().enumerated() {
+            guard let build = builds[index], let earlier = builds[index + 1],
+                let place = build.inputs.places(of: run.step).first
+            else { continue }
+            reasons += BuildComparison(build, earlier: [earlier]).reasons(ofStep: place).reasons.filter {
+                $0.kind != .more
+            }
+        }
+        func count(_ reason: CacheMissReason) -> Int {
+            reasons.count { $0.kind == reason.kind && $0.subject == reason.subject }
+        }
+        return reasons.min { count($0) > count($1) }?.text
     }
 
     /// Explains the steps of a dry run that would run and have no reason yet.

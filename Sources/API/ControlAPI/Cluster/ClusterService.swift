@@ -12,6 +12,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     let cluster: any ClusterView
     let history: any BuildHistory
     let running: any RunningBuilds
+    let backend: any BuildBackend
     let authorizer: ClientAuthorizer
     let requiresCertificates: Bool
 
@@ -46,6 +47,11 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
                 guard own != nil else { throw RPCError(code: .notFound, message: error.message) }
             }
         }
+        if request.sizes {
+            let builds: RecordedBuilds = RecordedBuilds(history: VisibleHistory(history, to: viewer), backend: backend)
+            await StepSizes(builds: builds).add(to: &response)
+        }
+        response = response.withoutLayers
         let members = await cluster.members()
         response.coordinatorSlots = members.first { $0.name == response.coordinator }?.slots ?? 0
         response.nodes = UInt32(clamping: members.count { $0.state == "alive" || $0.state == "suspect" })

@@ -35,7 +35,7 @@ struct DashboardHistory: DashboardHistoryReader {
     }
 
     func explain(_ reference: String) async throws -> [UInt8] {
-        try await ReportQuery(history: history, running: running).answer(for: reference).jsonUTF8Bytes()
+        try await ReportQuery(history: history, running: running).answer(for: reference).withoutLayers.jsonUTF8Bytes()
     }
 
     func log(

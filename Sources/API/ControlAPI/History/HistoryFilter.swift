@@ -5,9 +5,12 @@ internal import SwiftProtobuf
 
 /// Selects build history records with containerd filters.
 ///
-/// `ref`, `status` and `repository` are compared as text. `startedAt`, `completedAt` and `duration` take the operators
+/// The `textFields` are compared as text, and a field with several values equals each of them. `startedAt`, `completedAt` and `duration` take the operators
 /// `<`, `<=`, `>` and `>=`.
 struct HistoryFilter: Sendable {
+    private static let textFields: [String] = [
+        "ref", "status", "repository", "image", "digest", "project", "commit", "client", "scope",
+    ]
     private static let orderedFields = ["startedAt", "completedAt", "duration"]
 
     private let filter: ContainerdFilter
@@ -22,7 +25,7 @@ struct HistoryFilter: Sendable {
         filter = try ContainerdFilter(unquoted) { field, text throws(FilterError) in
             try Self.bound(of: field, text, now: now)
         }
-        try filter.requireFields(in: ["ref", "status", "repository"] + Self.orderedFields)
+        try filter.requireFields(in: Self.textFields + Self.orderedFields)
         for term in filter.alternatives.joined() where Self.orderedFields.contains(term.field) {
             guard case .ordered = term.test else {
                 throw FilterError("filter field '\(term.field)' needs one of the operators <, <=, > and >=")
@@ -43,7 +46,44 @@ struct HistoryFilter: Sendable {
         return time.seconds
     }
 
-    func matches(_ record: Moby_Buildkit_V1_BuildHistoryRecord) -> Bool { filter.matches { Self.text(of: $0, record) } }
+    func matches(_ record: Moby_Buildkit_V1_BuildHistoryRecord) -> Bool {
+        filter.matches { field in
+            let own: [String] = Self.values(of: field, record)
+            let named: String? = compared(with: field).first { value in
+                own.contains { $0 == value || Self.abbreviates(value, $0, in: field) }
+            }
+            return named ?? (own.isEmpty ? Self.text(of: field, record) : own.joined(separator: ","))
+        }
+    }
+
+    private func compared(with field: String) -> [String] {
+        filter.alternatives.joined().filter { $0.field == field }.compactMap { term in
+            switch term.test {
+            case .equal(let value), .unequal(let value): value
+            default: nil
+            }
+        }
+    }
+
+    /// A name without a tag stands for all tags, and the start of a hash for the hash.
+    private static func abbreviates(_ value: String, _ whole: String, in field: String) -> Bool {
+        guard field != "image" else {
+            return whole.hasPrefix(value + ":") && !whole.dropFirst(value.count).contains("/")
+        }
+        return value.count >= 4 && value != "sha256:" && (whole.hasPrefix(value) || whole.hasPrefix("sha256:" + value))
+    }
+
+    private static func values(of field: String, _ record: Moby_Buildkit_V1_BuildHistoryRecord) -> [String] {
+        switch field {
+        case "image":
+            record.exporters.compactMap { $0.attrs["name"] }.flatMap { $0.split(separator: ",") }.map { name in
+                name.split(separator: "/").last?.contains(":") == true ? String(name) : name + ":latest"
+            }
+        case "digest": record.result.results.values.map(\.digest)
+        case "commit": [record.frontendAttrs["vcs:revision"]].compactMap(\.self)
+        default: []
+        }
+    }
 
     /// The duration in nanoseconds; 0 while the build runs.
     private static func duration(of record: Moby_Buildkit_V1_BuildHistoryRecord) -> Int64 {
@@ -56,6 +96,9 @@ struct HistoryFilter: Sendable {
         switch field {
         case "ref": record.ref
         case "status": record.status
+        case "project": record.exporterResponse[HistoryRecord.nameKey]
+        case "client": record.exporterResponse[HistoryRecord.identityKey]
+        case "scope": record.exporterResponse[HistoryRecord.scopeKey] ?? "/"
         case "repository": record.frontendAttrs["vcs:source"] ?? repository(record.frontendAttrs["context"] ?? "")
         case "startedAt": String(record.createdAt.seconds)
         case "completedAt": String(record.completedAt.seconds)

@@ -1,5 +1,6 @@
 internal import ClusterModel
 internal import DashboardModel
+internal import FoundationEssentials
 internal import Interfaces
 internal import OCI
 internal import Protos
@@ -32,19 +33,25 @@ struct ReportQuery: Sendable {
             throw BuildError(
                 "no live node has a record of build \(reference.prefix(100)); `peerbuild history ls` lists the builds")
         }
-        var bytes: [UInt8]?
-        if entry.isRunning {
-            bytes = await running.report(of: reference, created: entry.created)
-        } else if let blob = entry.blobs.first(where: { "\($0.digest)" == record.exporterResponse[Self.reportKey] }),
-            blob.size <= APIServer.messageBytesMax
-        {
-            bytes = await history.contents(of: blob)
-        }
-        guard let response = bytes.flatMap({ try? Peerbuild_V1_ExplainResponse(serializedBytes: $0) }) else {
+        let response: Peerbuild_V1_ExplainResponse? =
+            entry.isRunning
+            ? await running.report(of: reference, created: entry.created).flatMap { try? .init(serializedBytes: $0) }
+            : await Self.stored(entry, record, in: history)
+        guard let response else {
             throw BuildError(
                 "no live node has the report of build \(reference); start the node that coordinated it")
         }
         return response
+    }
+
+    /// Reads the report of a finished build; nil if no live node has it.
+    static func stored(
+        _ entry: HistoryEntry, _ record: Moby_Buildkit_V1_BuildHistoryRecord, in history: VisibleHistory
+    ) async -> Peerbuild_V1_ExplainResponse? {
+        guard let blob = entry.blobs.first(where: { "\($0.digest)" == record.exporterResponse[reportKey] }),
+            blob.size <= APIServer.messageBytesMax
+        else { return nil }
+        return await history.contents(of: blob).flatMap { try? .init(serializedBytes: $0) }
     }
 
     /// Returns what the dashboard's statistics need of a build, as a JSON object.
@@ -69,7 +76,19 @@ struct ReportQuery: Sendable {
         .with { response in
             response.ref = report.reference
             response.coordinator = report.coordinator
-            response.vertices = report.vertices.map { message($0, of: report) }
+            let exported: Set<String> = Set(report.images.values.joined().compactMap { $0.vertex?.description })
+            response.vertices = report.vertices.map {
+                message($0, of: report, isExported: exported.contains($0.digest))
+            }
+            response.seconds = report.seconds
+            response.exportSeconds = report.exportSeconds
+            response.criticalPathSeconds = report.vertices.filter(\.isOnCriticalPath).reduce(0) { $0 + $1.seconds }
+            response.images = report.images.sorted { $0.key < $1.key }.map { platform, layers in
+                .with {
+                    $0.platform = platform
+                    $0.layers = layers.map(message)
+                }
+            }
             let moved = report.moved
             response.bytesPulled = UInt64(clamping: moved.pulled)
             response.bytesDeduplicated = UInt64(clamping: moved.deduplicated)
@@ -90,8 +109,16 @@ struct ReportQuery: Sendable {
         }
     }
 
+    private static func message(_ layer: BuildReport.Layer) -> Peerbuild_V1_RecordedLayer {
+        .with {
+            $0.id = Data(layer.id?.bytes ?? [])
+            $0.holders = layer.holders.map(\.rawValue)
+            $0.vertex = layer.vertex?.description ?? ""
+        }
+    }
+
     private static func message(
-        _ vertex: BuildReport.Vertex, of report: BuildReport
+        _ vertex: BuildReport.Vertex, of report: BuildReport, isExported: Bool
     ) -> Peerbuild_V1_VertexReport {
         .with {
             $0.digest = vertex.digest
@@ -114,8 +141,19 @@ struct ReportQuery: Sendable {
                     $0.cacheMounts = start.branches
                 }
             }
-            $0.cpuSeconds = vertex.usage?.cpuSeconds ?? 0
-            $0.peakMemoryBytes = UInt64(clamping: vertex.usage?.peakBytes ?? 0)
+            $0.exported = isExported
+            $0.onCriticalPath = vertex.isOnCriticalPath
+            $0.layers = vertex.layers.map(message)
+            if let running = vertex.running, let sample = running.usage.sample, vertex.outcome == .unfinished {
+                $0.running.cpus = sample.cpus
+                $0.running.memoryBytes = UInt64(clamping: sample.memoryBytes)
+                $0.running.programs = sample.programs
+                $0.running.lastOutput = running.lastOutput
+                $0.running.silentSeconds = running.silentSeconds
+            }
+            let usage: StepUsage? = vertex.running?.usage.adding(vertex.usage) ?? vertex.usage
+            $0.cpuSeconds = usage?.cpuSeconds ?? 0
+            $0.peakMemoryBytes = UInt64(clamping: usage?.peakBytes ?? 0)
             $0.shortOf = vertex.usage?.shortages ?? []
             $0.candidates = vertex.candidates.map { candidate in
                 .with {

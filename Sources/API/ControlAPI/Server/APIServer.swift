@@ -97,7 +97,8 @@ package final class APIServer: Sendable {
             ContentService(history: history),
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
             ClusterService(
-                cluster: cluster, history: history, running: running ?? builds, authorizer: authorizer,
+                cluster: cluster, history: history, running: running ?? builds, backend: backend,
+                authorizer: authorizer,
                 requiresCertificates: tls?.authority != nil),
             BuildsService(
                 history: history, local: builds, cluster: running, nodes: cluster, live: live, gate: gate,

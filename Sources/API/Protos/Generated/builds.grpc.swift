@@ -87,6 +87,45 @@ package enum Peerbuild_V1_Builds: Sendable {
                 type: .unary
             )
         }
+        /// Namespace for "Repeats" metadata.
+        package enum Repeats: Sendable {
+            /// Request type for "Repeats".
+            package typealias Input = Peerbuild_V1_RepeatsRequest
+            /// Response type for "Repeats".
+            package typealias Output = Peerbuild_V1_RepeatsResponse
+            /// Descriptor for "Repeats".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Builds"),
+                method: "Repeats",
+                type: .unary
+            )
+        }
+        /// Namespace for "Diff" metadata.
+        package enum Diff: Sendable {
+            /// Request type for "Diff".
+            package typealias Input = Peerbuild_V1_DiffRequest
+            /// Response type for "Diff".
+            package typealias Output = Peerbuild_V1_DiffResponse
+            /// Descriptor for "Diff".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Builds"),
+                method: "Diff",
+                type: .unary
+            )
+        }
+        /// Namespace for "Waste" metadata.
+        package enum Waste: Sendable {
+            /// Request type for "Waste".
+            package typealias Input = Peerbuild_V1_WasteRequest
+            /// Response type for "Waste".
+            package typealias Output = Peerbuild_V1_WasteResponse
+            /// Descriptor for "Waste".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Builds"),
+                method: "Waste",
+                type: .unary
+            )
+        }
         /// Namespace for "Revoke" metadata.
         package enum Revoke: Sendable {
             /// Request type for "Revoke".
@@ -107,6 +146,9 @@ package enum Peerbuild_V1_Builds: Sendable {
             Attach.descriptor,
             Cancel.descriptor,
             Why.descriptor,
+            Repeats.descriptor,
+            Diff.descriptor,
+            Waste.descriptor,
             Revoke.descriptor
         ]
     }
@@ -223,6 +265,60 @@ extension Peerbuild_V1_Builds {
             request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WhyRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WhyResponse>
+
+        /// Handle the "Repeats" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Lists the steps that have cost most, and how much of their output equals their previous run.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Peerbuild_V1_RepeatsRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_RepeatsResponse` messages.
+        func repeats(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_RepeatsRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_RepeatsResponse>
+
+        /// Handle the "Diff" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Compares the images of two builds. FAILED_PRECONDITION means that the cluster lacks a layer.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Peerbuild_V1_DiffRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_DiffResponse` messages.
+        func diff(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_DiffRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_DiffResponse>
+
+        /// Handle the "Waste" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Lists the files that a build's image has without need.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Peerbuild_V1_WasteRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_WasteResponse` messages.
+        func waste(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WasteRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WasteResponse>
 
         /// Handle the "Revoke" method.
         ///
@@ -341,6 +437,60 @@ extension Peerbuild_V1_Builds {
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_WhyResponse>
 
+        /// Handle the "Repeats" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Lists the steps that have cost most, and how much of their output equals their previous run.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_RepeatsRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Peerbuild_V1_RepeatsResponse` message.
+        func repeats(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_RepeatsRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_RepeatsResponse>
+
+        /// Handle the "Diff" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Compares the images of two builds. FAILED_PRECONDITION means that the cluster lacks a layer.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_DiffRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Peerbuild_V1_DiffResponse` message.
+        func diff(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_DiffRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_DiffResponse>
+
+        /// Handle the "Waste" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Lists the files that a build's image has without need.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WasteRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Peerbuild_V1_WasteResponse` message.
+        func waste(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_WasteRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_WasteResponse>
+
         /// Handle the "Revoke" method.
         ///
         /// > Source IDL Documentation:
@@ -458,6 +608,60 @@ extension Peerbuild_V1_Builds {
             context: GRPCCore.ServerContext
         ) async throws -> Peerbuild_V1_WhyResponse
 
+        /// Handle the "Repeats" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Lists the steps that have cost most, and how much of their output equals their previous run.
+        ///
+        /// - Parameters:
+        ///   - request: A `Peerbuild_V1_RepeatsRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Peerbuild_V1_RepeatsResponse` to respond with.
+        func repeats(
+            request: Peerbuild_V1_RepeatsRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Peerbuild_V1_RepeatsResponse
+
+        /// Handle the "Diff" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Compares the images of two builds. FAILED_PRECONDITION means that the cluster lacks a layer.
+        ///
+        /// - Parameters:
+        ///   - request: A `Peerbuild_V1_DiffRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Peerbuild_V1_DiffResponse` to respond with.
+        func diff(
+            request: Peerbuild_V1_DiffRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Peerbuild_V1_DiffResponse
+
+        /// Handle the "Waste" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Lists the files that a build's image has without need.
+        ///
+        /// - Parameters:
+        ///   - request: A `Peerbuild_V1_WasteRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Peerbuild_V1_WasteResponse` to respond with.
+        func waste(
+            request: Peerbuild_V1_WasteRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Peerbuild_V1_WasteResponse
+
         /// Handle the "Revoke" method.
         ///
         /// > Source IDL Documentation:
@@ -538,6 +742,39 @@ extension Peerbuild_V1_Builds.StreamingServiceProtocol {
             }
         )
         router.registerHandler(
+            forMethod: Peerbuild_V1_Builds.Method.Repeats.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_RepeatsRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_RepeatsResponse>(),
+            handler: { request, context in
+                try await self.repeats(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
+            forMethod: Peerbuild_V1_Builds.Method.Diff.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_DiffRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_DiffResponse>(),
+            handler: { request, context in
+                try await self.diff(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
+            forMethod: Peerbuild_V1_Builds.Method.Waste.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WasteRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WasteResponse>(),
+            handler: { request, context in
+                try await self.waste(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
             forMethod: Peerbuild_V1_Builds.Method.Revoke.descriptor,
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_RevokeRequest>(),
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_RevokeResponse>(),
@@ -603,6 +840,39 @@ extension Peerbuild_V1_Builds.ServiceProtocol {
         context: GRPCCore.ServerContext
     ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WhyResponse> {
         let response = try await self.why(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func repeats(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_RepeatsRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_RepeatsResponse> {
+        let response = try await self.repeats(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func diff(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_DiffRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_DiffResponse> {
+        let response = try await self.diff(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func waste(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WasteRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WasteResponse> {
+        let response = try await self.waste(
             request: GRPCCore.ServerRequest(stream: request),
             context: context
         )
@@ -690,6 +960,45 @@ extension Peerbuild_V1_Builds.SimpleServiceProtocol {
     ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_WhyResponse> {
         return GRPCCore.ServerResponse<Peerbuild_V1_WhyResponse>(
             message: try await self.why(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func repeats(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_RepeatsRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_RepeatsResponse> {
+        return GRPCCore.ServerResponse<Peerbuild_V1_RepeatsResponse>(
+            message: try await self.repeats(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func diff(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_DiffRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_DiffResponse> {
+        return GRPCCore.ServerResponse<Peerbuild_V1_DiffResponse>(
+            message: try await self.diff(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func waste(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_WasteRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_WasteResponse> {
+        return GRPCCore.ServerResponse<Peerbuild_V1_WasteResponse>(
+            message: try await self.waste(
                 request: request.message,
                 context: context
             ),
@@ -833,6 +1142,75 @@ extension Peerbuild_V1_Builds {
             deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WhyResponse>,
             options: GRPCCore.CallOptions,
             onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WhyResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "Repeats" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Lists the steps that have cost most, and how much of their output equals their previous run.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_RepeatsRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_RepeatsRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_RepeatsResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func repeats<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_RepeatsRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_RepeatsRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_RepeatsResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_RepeatsResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "Diff" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Compares the images of two builds. FAILED_PRECONDITION means that the cluster lacks a layer.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_DiffRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_DiffRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_DiffResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func diff<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_DiffRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_DiffRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_DiffResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_DiffResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "Waste" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Lists the files that a build's image has without need.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WasteRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_WasteRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_WasteResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func waste<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_WasteRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_WasteRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WasteResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WasteResponse>) async throws -> Result
         ) async throws -> Result where Result: Sendable
 
         /// Call the "Revoke" method.
@@ -1041,6 +1419,108 @@ extension Peerbuild_V1_Builds {
             )
         }
 
+        /// Call the "Repeats" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Lists the steps that have cost most, and how much of their output equals their previous run.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_RepeatsRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_RepeatsRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_RepeatsResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func repeats<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_RepeatsRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_RepeatsRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_RepeatsResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_RepeatsResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Builds.Method.Repeats.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
+        /// Call the "Diff" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Compares the images of two builds. FAILED_PRECONDITION means that the cluster lacks a layer.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_DiffRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_DiffRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_DiffResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func diff<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_DiffRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_DiffRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_DiffResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_DiffResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Builds.Method.Diff.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
+        /// Call the "Waste" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Lists the files that a build's image has without need.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WasteRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_WasteRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_WasteResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func waste<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_WasteRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_WasteRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WasteResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WasteResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Builds.Method.Waste.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
         /// Call the "Revoke" method.
         ///
         /// > Source IDL Documentation:
@@ -1216,6 +1696,93 @@ extension Peerbuild_V1_Builds.ClientProtocol {
             request: request,
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WhyRequest>(),
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WhyResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "Repeats" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Lists the steps that have cost most, and how much of their output equals their previous run.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Peerbuild_V1_RepeatsRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func repeats<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_RepeatsRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_RepeatsResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.repeats(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_RepeatsRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_RepeatsResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "Diff" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Compares the images of two builds. FAILED_PRECONDITION means that the cluster lacks a layer.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Peerbuild_V1_DiffRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func diff<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_DiffRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_DiffResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.diff(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_DiffRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_DiffResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "Waste" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Lists the files that a build's image has without need.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Peerbuild_V1_WasteRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func waste<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_WasteRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WasteResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.waste(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WasteRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WasteResponse>(),
             options: options,
             onResponse: handleResponse
         )
@@ -1409,6 +1976,105 @@ extension Peerbuild_V1_Builds.ClientProtocol {
             metadata: metadata
         )
         return try await self.why(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "Repeats" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Lists the steps that have cost most, and how much of their output equals their previous run.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func repeats<Result>(
+        _ message: Peerbuild_V1_RepeatsRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_RepeatsResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_RepeatsRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.repeats(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "Diff" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Compares the images of two builds. FAILED_PRECONDITION means that the cluster lacks a layer.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func diff<Result>(
+        _ message: Peerbuild_V1_DiffRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_DiffResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_DiffRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.diff(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "Waste" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Lists the files that a build's image has without need.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func waste<Result>(
+        _ message: Peerbuild_V1_WasteRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WasteResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_WasteRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.waste(
             request: request,
             options: options,
             onResponse: handleResponse

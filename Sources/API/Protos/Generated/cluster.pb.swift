@@ -10,6 +10,11 @@
 
 /// PeerBuild's service for cluster administration, used by `peerbuild status` and related commands.
 
+#if canImport(FoundationEssentials)
+package import FoundationEssentials
+#else
+package import Foundation
+#endif
 package import SwiftProtobuf
 
 package import Interfaces
@@ -346,6 +351,9 @@ package nonisolated struct Peerbuild_V1_ExplainRequest: Sendable {
   /// Build reference; empty for the last build.
   package var ref: String = String()
 
+  /// Whether to read the manifests of the steps' layers for their sizes.
+  package var sizes: Bool = false
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -382,6 +390,63 @@ package nonisolated struct Peerbuild_V1_StepStart: Sendable {
 
   /// For each cache mount, the branch that the step got and the reason.
   package var cacheMounts: [String] = []
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// A layer in the stored report of a build. It is not sent to clients.
+package nonisolated struct Peerbuild_V1_RecordedLayer: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// Empty if no node had the layer.
+  package var id: Data = Data()
+
+  package var holders: [UInt64] = []
+
+  /// The digest of the vertex that made it, if that is known.
+  package var vertex: String = String()
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+package nonisolated struct Peerbuild_V1_RecordedImage: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var platform: String = String()
+
+  package var layers: [Peerbuild_V1_RecordedLayer] = []
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// The last measurement of a step that is running.
+package nonisolated struct Peerbuild_V1_RunningStep: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// The CPUs that it has used since the measurement before.
+  package var cpus: Double = 0
+
+  package var memoryBytes: UInt64 = 0
+
+  /// The names of its processes, without arguments.
+  package var programs: [String] = []
+
+  /// The last line that it has printed, and the time since then.
+  package var lastOutput: String = String()
+
+  package var silentSeconds: Double = 0
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -457,6 +522,59 @@ package nonisolated struct Peerbuild_V1_VertexReport: @unchecked Sendable {
     set {_uniqueStorage()._starts = newValue}
   }
 
+  /// The files that it wrote, and the change of their size since the project's previous build; unset if unknown.
+  package var bytesAdded: UInt64 {
+    get {_storage._bytesAdded ?? 0}
+    set {_uniqueStorage()._bytesAdded = newValue}
+  }
+  /// Returns true if `bytesAdded` has been explicitly set.
+  package var hasBytesAdded: Bool {_storage._bytesAdded != nil}
+  /// Clears the value of `bytesAdded`. Subsequent reads from it will return its default value.
+  package mutating func clearBytesAdded() {_uniqueStorage()._bytesAdded = nil}
+
+  package var filesAdded: UInt64 {
+    get {_storage._filesAdded ?? 0}
+    set {_uniqueStorage()._filesAdded = newValue}
+  }
+  /// Returns true if `filesAdded` has been explicitly set.
+  package var hasFilesAdded: Bool {_storage._filesAdded != nil}
+  /// Clears the value of `filesAdded`. Subsequent reads from it will return its default value.
+  package mutating func clearFilesAdded() {_uniqueStorage()._filesAdded = nil}
+
+  package var bytesChange: Int64 {
+    get {_storage._bytesChange ?? 0}
+    set {_uniqueStorage()._bytesChange = newValue}
+  }
+  /// Returns true if `bytesChange` has been explicitly set.
+  package var hasBytesChange: Bool {_storage._bytesChange != nil}
+  /// Clears the value of `bytesChange`. Subsequent reads from it will return its default value.
+  package mutating func clearBytesChange() {_uniqueStorage()._bytesChange = nil}
+
+  /// Whether its files are in an exported image.
+  package var exported: Bool {
+    get {_storage._exported}
+    set {_uniqueStorage()._exported = newValue}
+  }
+
+  package var onCriticalPath: Bool {
+    get {_storage._onCriticalPath}
+    set {_uniqueStorage()._onCriticalPath = newValue}
+  }
+
+  package var running: Peerbuild_V1_RunningStep {
+    get {_storage._running ?? Peerbuild_V1_RunningStep()}
+    set {_uniqueStorage()._running = newValue}
+  }
+  /// Returns true if `running` has been explicitly set.
+  package var hasRunning: Bool {_storage._running != nil}
+  /// Clears the value of `running`. Subsequent reads from it will return its default value.
+  package mutating func clearRunning() {_uniqueStorage()._running = nil}
+
+  package var layers: [Peerbuild_V1_RecordedLayer] {
+    get {_storage._layers}
+    set {_uniqueStorage()._layers = newValue}
+  }
+
   /// Bytes that were not pulled because, respectively, other local layers had them, an interrupted pull had fetched them,
   /// or the step does not read them.
   package var bytesDeduplicated: UInt64 {
@@ -498,44 +616,121 @@ package nonisolated struct Peerbuild_V1_VertexReport: @unchecked Sendable {
   fileprivate var _storage = _StorageClass.defaultInstance
 }
 
-package nonisolated struct Peerbuild_V1_ExplainResponse: Sendable {
+package nonisolated struct Peerbuild_V1_ExplainResponse: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  package var ref: String = String()
+  package var ref: String {
+    get {_storage._ref}
+    set {_uniqueStorage()._ref = newValue}
+  }
 
-  package var coordinator: String = String()
+  package var coordinator: String {
+    get {_storage._coordinator}
+    set {_uniqueStorage()._coordinator = newValue}
+  }
 
-  package var vertices: [Peerbuild_V1_VertexReport] = []
+  package var vertices: [Peerbuild_V1_VertexReport] {
+    get {_storage._vertices}
+    set {_uniqueStorage()._vertices = newValue}
+  }
 
-  package var bytesPulled: UInt64 = 0
+  package var bytesPulled: UInt64 {
+    get {_storage._bytesPulled}
+    set {_uniqueStorage()._bytesPulled = newValue}
+  }
 
-  package var executed: UInt32 = 0
+  package var executed: UInt32 {
+    get {_storage._executed}
+    set {_uniqueStorage()._executed = newValue}
+  }
 
-  package var cached: UInt32 = 0
+  package var cached: UInt32 {
+    get {_storage._cached}
+    set {_uniqueStorage()._cached = newValue}
+  }
+
+  /// The time of the whole build, of the chain of steps that it waited for, and of its exports.
+  package var seconds: Double {
+    get {_storage._seconds}
+    set {_uniqueStorage()._seconds = newValue}
+  }
+
+  package var criticalPathSeconds: Double {
+    get {_storage._criticalPathSeconds}
+    set {_uniqueStorage()._criticalPathSeconds = newValue}
+  }
+
+  package var exportSeconds: Double {
+    get {_storage._exportSeconds}
+    set {_uniqueStorage()._exportSeconds = newValue}
+  }
+
+  /// The build that `bytes_change` refers to.
+  package var previous: String {
+    get {_storage._previous}
+    set {_uniqueStorage()._previous = newValue}
+  }
+
+  /// What the answer lacks.
+  package var notes: [String] {
+    get {_storage._notes}
+    set {_uniqueStorage()._notes = newValue}
+  }
+
+  package var images: [Peerbuild_V1_RecordedImage] {
+    get {_storage._images}
+    set {_uniqueStorage()._images = newValue}
+  }
 
   /// Totals over the vertices and the export.
-  package var bytesDeduplicated: UInt64 = 0
+  package var bytesDeduplicated: UInt64 {
+    get {_storage._bytesDeduplicated}
+    set {_uniqueStorage()._bytesDeduplicated = newValue}
+  }
 
-  package var bytesResumed: UInt64 = 0
+  package var bytesResumed: UInt64 {
+    get {_storage._bytesResumed}
+    set {_uniqueStorage()._bytesResumed = newValue}
+  }
 
-  package var bytesLeftOut: UInt64 = 0
+  package var bytesLeftOut: UInt64 {
+    get {_storage._bytesLeftOut}
+    set {_uniqueStorage()._bytesLeftOut = newValue}
+  }
 
-  package var registryBytes: UInt64 = 0
+  package var registryBytes: UInt64 {
+    get {_storage._registryBytes}
+    set {_uniqueStorage()._registryBytes = newValue}
+  }
 
-  package var bytesPrefetched: UInt64 = 0
+  package var bytesPrefetched: UInt64 {
+    get {_storage._bytesPrefetched}
+    set {_uniqueStorage()._bytesPrefetched = newValue}
+  }
 
-  package var bytesServed: Dictionary<String,UInt64> = [:]
+  package var bytesServed: Dictionary<String,UInt64> {
+    get {_storage._bytesServed}
+    set {_uniqueStorage()._bytesServed = newValue}
+  }
 
   /// The coordinator's slots, and the number of live nodes in its cluster.
-  package var coordinatorSlots: UInt32 = 0
+  package var coordinatorSlots: UInt32 {
+    get {_storage._coordinatorSlots}
+    set {_uniqueStorage()._coordinatorSlots = newValue}
+  }
 
-  package var nodes: UInt32 = 0
+  package var nodes: UInt32 {
+    get {_storage._nodes}
+    set {_uniqueStorage()._nodes = newValue}
+  }
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
+
+  fileprivate var _storage = _StorageClass.defaultInstance
 }
 
 package nonisolated struct Peerbuild_V1_DrainRequest: Sendable {
@@ -1317,7 +1512,7 @@ nonisolated extension Peerbuild_V1_DiagnoseResponse: SwiftProtobuf.Message, Swif
 
 nonisolated extension Peerbuild_V1_ExplainRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExplainRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}ref\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}ref\0\u{1}sizes\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1326,6 +1521,7 @@ nonisolated extension Peerbuild_V1_ExplainRequest: SwiftProtobuf.Message, SwiftP
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularStringField(value: &self.ref) }()
+      case 2: try { try decoder.decodeSingularBoolField(value: &self.sizes) }()
       default: break
       }
     }
@@ -1335,11 +1531,15 @@ nonisolated extension Peerbuild_V1_ExplainRequest: SwiftProtobuf.Message, SwiftP
     if !self.ref.isEmpty {
       try visitor.visitSingularStringField(value: self.ref, fieldNumber: 1)
     }
+    if self.sizes != false {
+      try visitor.visitSingularBoolField(value: self.sizes, fieldNumber: 2)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_V1_ExplainRequest, rhs: Peerbuild_V1_ExplainRequest) -> Bool {
     if lhs.ref != rhs.ref {return false}
+    if lhs.sizes != rhs.sizes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -1430,9 +1630,134 @@ nonisolated extension Peerbuild_V1_StepStart: SwiftProtobuf.Message, SwiftProtob
   }
 }
 
+nonisolated extension Peerbuild_V1_RecordedLayer: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".RecordedLayer"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}holders\0\u{1}vertex\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.id) }()
+      case 2: try { try decoder.decodeRepeatedFixed64Field(value: &self.holders) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.vertex) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.id.isEmpty {
+      try visitor.visitSingularBytesField(value: self.id, fieldNumber: 1)
+    }
+    if !self.holders.isEmpty {
+      try visitor.visitPackedFixed64Field(value: self.holders, fieldNumber: 2)
+    }
+    if !self.vertex.isEmpty {
+      try visitor.visitSingularStringField(value: self.vertex, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_RecordedLayer, rhs: Peerbuild_V1_RecordedLayer) -> Bool {
+    if lhs.id != rhs.id {return false}
+    if lhs.holders != rhs.holders {return false}
+    if lhs.vertex != rhs.vertex {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_V1_RecordedImage: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".RecordedImage"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}platform\0\u{1}layers\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.platform) }()
+      case 2: try { try decoder.decodeRepeatedMessageField(value: &self.layers) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.platform.isEmpty {
+      try visitor.visitSingularStringField(value: self.platform, fieldNumber: 1)
+    }
+    if !self.layers.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.layers, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_RecordedImage, rhs: Peerbuild_V1_RecordedImage) -> Bool {
+    if lhs.platform != rhs.platform {return false}
+    if lhs.layers != rhs.layers {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_V1_RunningStep: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".RunningStep"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}cpus\0\u{3}memory_bytes\0\u{1}programs\0\u{3}last_output\0\u{3}silent_seconds\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularDoubleField(value: &self.cpus) }()
+      case 2: try { try decoder.decodeSingularUInt64Field(value: &self.memoryBytes) }()
+      case 3: try { try decoder.decodeRepeatedStringField(value: &self.programs) }()
+      case 4: try { try decoder.decodeSingularStringField(value: &self.lastOutput) }()
+      case 5: try { try decoder.decodeSingularDoubleField(value: &self.silentSeconds) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if self.cpus.bitPattern != 0 {
+      try visitor.visitSingularDoubleField(value: self.cpus, fieldNumber: 1)
+    }
+    if self.memoryBytes != 0 {
+      try visitor.visitSingularUInt64Field(value: self.memoryBytes, fieldNumber: 2)
+    }
+    if !self.programs.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.programs, fieldNumber: 3)
+    }
+    if !self.lastOutput.isEmpty {
+      try visitor.visitSingularStringField(value: self.lastOutput, fieldNumber: 4)
+    }
+    if self.silentSeconds.bitPattern != 0 {
+      try visitor.visitSingularDoubleField(value: self.silentSeconds, fieldNumber: 5)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_RunningStep, rhs: Peerbuild_V1_RunningStep) -> Bool {
+    if lhs.cpus != rhs.cpus {return false}
+    if lhs.memoryBytes != rhs.memoryBytes {return false}
+    if lhs.programs != rhs.programs {return false}
+    if lhs.lastOutput != rhs.lastOutput {return false}
+    if lhs.silentSeconds != rhs.silentSeconds {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
 nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".VertexReport"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}digest\0\u{1}name\0\u{1}node\0\u{1}outcome\0\u{1}seconds\0\u{3}bytes_pulled\0\u{1}candidates\0\u{1}attempts\0\u{3}cpu_seconds\0\u{3}peak_memory_bytes\0\u{3}short_of\0\u{1}starts\0\u{4}0bytes_deduplicated\0\u{3}bytes_resumed\0\u{3}bytes_left_out\0\u{3}registry_bytes\0\u{3}bytes_prefetched\0\u{3}bytes_served\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}digest\0\u{1}name\0\u{1}node\0\u{1}outcome\0\u{1}seconds\0\u{3}bytes_pulled\0\u{1}candidates\0\u{1}attempts\0\u{3}cpu_seconds\0\u{3}peak_memory_bytes\0\u{3}short_of\0\u{1}starts\0\u{3}bytes_added\0\u{3}files_added\0\u{3}bytes_change\0\u{1}exported\0\u{3}on_critical_path\0\u{1}running\0\u{1}layers\0\u{4})bytes_deduplicated\0\u{3}bytes_resumed\0\u{3}bytes_left_out\0\u{3}registry_bytes\0\u{3}bytes_prefetched\0\u{3}bytes_served\0")
 
   fileprivate class _StorageClass {
     var _digest: String = String()
@@ -1447,6 +1772,13 @@ nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftPro
     var _peakMemoryBytes: UInt64 = 0
     var _shortOf: [String] = []
     var _starts: [Peerbuild_V1_StepStart] = []
+    var _bytesAdded: UInt64? = nil
+    var _filesAdded: UInt64? = nil
+    var _bytesChange: Int64? = nil
+    var _exported: Bool = false
+    var _onCriticalPath: Bool = false
+    var _running: Peerbuild_V1_RunningStep? = nil
+    var _layers: [Peerbuild_V1_RecordedLayer] = []
     var _bytesDeduplicated: UInt64 = 0
     var _bytesResumed: UInt64 = 0
     var _bytesLeftOut: UInt64 = 0
@@ -1475,6 +1807,13 @@ nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftPro
       _peakMemoryBytes = source._peakMemoryBytes
       _shortOf = source._shortOf
       _starts = source._starts
+      _bytesAdded = source._bytesAdded
+      _filesAdded = source._filesAdded
+      _bytesChange = source._bytesChange
+      _exported = source._exported
+      _onCriticalPath = source._onCriticalPath
+      _running = source._running
+      _layers = source._layers
       _bytesDeduplicated = source._bytesDeduplicated
       _bytesResumed = source._bytesResumed
       _bytesLeftOut = source._bytesLeftOut
@@ -1511,6 +1850,13 @@ nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftPro
         case 10: try { try decoder.decodeSingularUInt64Field(value: &_storage._peakMemoryBytes) }()
         case 11: try { try decoder.decodeRepeatedStringField(value: &_storage._shortOf) }()
         case 12: try { try decoder.decodeRepeatedMessageField(value: &_storage._starts) }()
+        case 13: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesAdded) }()
+        case 14: try { try decoder.decodeSingularUInt64Field(value: &_storage._filesAdded) }()
+        case 15: try { try decoder.decodeSingularSInt64Field(value: &_storage._bytesChange) }()
+        case 16: try { try decoder.decodeSingularBoolField(value: &_storage._exported) }()
+        case 17: try { try decoder.decodeSingularBoolField(value: &_storage._onCriticalPath) }()
+        case 18: try { try decoder.decodeSingularMessageField(value: &_storage._running) }()
+        case 19: try { try decoder.decodeRepeatedMessageField(value: &_storage._layers) }()
         case 60: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesDeduplicated) }()
         case 61: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesResumed) }()
         case 62: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesLeftOut) }()
@@ -1525,6 +1871,10 @@ nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftPro
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
     try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every if/case branch local when no optimizations
+      // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+      // https://github.com/apple/swift-protobuf/issues/1182
       if !_storage._digest.isEmpty {
         try visitor.visitSingularStringField(value: _storage._digest, fieldNumber: 1)
       }
@@ -1560,6 +1910,27 @@ nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftPro
       }
       if !_storage._starts.isEmpty {
         try visitor.visitRepeatedMessageField(value: _storage._starts, fieldNumber: 12)
+      }
+      try { if let v = _storage._bytesAdded {
+        try visitor.visitSingularUInt64Field(value: v, fieldNumber: 13)
+      } }()
+      try { if let v = _storage._filesAdded {
+        try visitor.visitSingularUInt64Field(value: v, fieldNumber: 14)
+      } }()
+      try { if let v = _storage._bytesChange {
+        try visitor.visitSingularSInt64Field(value: v, fieldNumber: 15)
+      } }()
+      if _storage._exported != false {
+        try visitor.visitSingularBoolField(value: _storage._exported, fieldNumber: 16)
+      }
+      if _storage._onCriticalPath != false {
+        try visitor.visitSingularBoolField(value: _storage._onCriticalPath, fieldNumber: 17)
+      }
+      try { if let v = _storage._running {
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 18)
+      } }()
+      if !_storage._layers.isEmpty {
+        try visitor.visitRepeatedMessageField(value: _storage._layers, fieldNumber: 19)
       }
       if _storage._bytesDeduplicated != 0 {
         try visitor.visitSingularUInt64Field(value: _storage._bytesDeduplicated, fieldNumber: 60)
@@ -1600,6 +1971,13 @@ nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftPro
         if _storage._peakMemoryBytes != rhs_storage._peakMemoryBytes {return false}
         if _storage._shortOf != rhs_storage._shortOf {return false}
         if _storage._starts != rhs_storage._starts {return false}
+        if _storage._bytesAdded != rhs_storage._bytesAdded {return false}
+        if _storage._filesAdded != rhs_storage._filesAdded {return false}
+        if _storage._bytesChange != rhs_storage._bytesChange {return false}
+        if _storage._exported != rhs_storage._exported {return false}
+        if _storage._onCriticalPath != rhs_storage._onCriticalPath {return false}
+        if _storage._running != rhs_storage._running {return false}
+        if _storage._layers != rhs_storage._layers {return false}
         if _storage._bytesDeduplicated != rhs_storage._bytesDeduplicated {return false}
         if _storage._bytesResumed != rhs_storage._bytesResumed {return false}
         if _storage._bytesLeftOut != rhs_storage._bytesLeftOut {return false}
@@ -1617,94 +1995,198 @@ nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftPro
 
 nonisolated extension Peerbuild_V1_ExplainResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExplainResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}ref\0\u{5}coordinator\0home\0\u{1}vertices\0\u{3}bytes_pulled\0\u{1}executed\0\u{1}cached\0\u{4}6bytes_deduplicated\0\u{3}bytes_resumed\0\u{3}bytes_left_out\0\u{3}registry_bytes\0\u{3}bytes_prefetched\0\u{3}bytes_served\0\u{6}K\u{1}coordinator_slots\0homeSlots\0\u{1}nodes\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}ref\0\u{5}coordinator\0home\0\u{1}vertices\0\u{3}bytes_pulled\0\u{1}executed\0\u{1}cached\0\u{1}seconds\0\u{3}critical_path_seconds\0\u{3}export_seconds\0\u{1}previous\0\u{1}notes\0\u{1}images\0\u{4}0bytes_deduplicated\0\u{3}bytes_resumed\0\u{3}bytes_left_out\0\u{3}registry_bytes\0\u{3}bytes_prefetched\0\u{3}bytes_served\0\u{6}K\u{1}coordinator_slots\0homeSlots\0\u{1}nodes\0")
+
+  fileprivate class _StorageClass {
+    var _ref: String = String()
+    var _coordinator: String = String()
+    var _vertices: [Peerbuild_V1_VertexReport] = []
+    var _bytesPulled: UInt64 = 0
+    var _executed: UInt32 = 0
+    var _cached: UInt32 = 0
+    var _seconds: Double = 0
+    var _criticalPathSeconds: Double = 0
+    var _exportSeconds: Double = 0
+    var _previous: String = String()
+    var _notes: [String] = []
+    var _images: [Peerbuild_V1_RecordedImage] = []
+    var _bytesDeduplicated: UInt64 = 0
+    var _bytesResumed: UInt64 = 0
+    var _bytesLeftOut: UInt64 = 0
+    var _registryBytes: UInt64 = 0
+    var _bytesPrefetched: UInt64 = 0
+    var _bytesServed: Dictionary<String,UInt64> = [:]
+    var _coordinatorSlots: UInt32 = 0
+    var _nodes: UInt32 = 0
+
+      // This property is used as the initial default value for new instances of the type.
+      // The type itself is protecting the reference to its storage via CoW semantics.
+      // This will force a copy to be made of this reference when the first mutation occurs;
+      // hence, it is safe to mark this as `nonisolated(unsafe)`.
+      static nonisolated(unsafe) let defaultInstance = _StorageClass()
+
+    private init() {}
+
+    init(copying source: _StorageClass) {
+      _ref = source._ref
+      _coordinator = source._coordinator
+      _vertices = source._vertices
+      _bytesPulled = source._bytesPulled
+      _executed = source._executed
+      _cached = source._cached
+      _seconds = source._seconds
+      _criticalPathSeconds = source._criticalPathSeconds
+      _exportSeconds = source._exportSeconds
+      _previous = source._previous
+      _notes = source._notes
+      _images = source._images
+      _bytesDeduplicated = source._bytesDeduplicated
+      _bytesResumed = source._bytesResumed
+      _bytesLeftOut = source._bytesLeftOut
+      _registryBytes = source._registryBytes
+      _bytesPrefetched = source._bytesPrefetched
+      _bytesServed = source._bytesServed
+      _coordinatorSlots = source._coordinatorSlots
+      _nodes = source._nodes
+    }
+  }
+
+  fileprivate mutating func _uniqueStorage() -> _StorageClass {
+    if !isKnownUniquelyReferenced(&_storage) {
+      _storage = _StorageClass(copying: _storage)
+    }
+    return _storage
+  }
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularStringField(value: &self.ref) }()
-      case 2: try { try decoder.decodeSingularStringField(value: &self.coordinator) }()
-      case 3: try { try decoder.decodeRepeatedMessageField(value: &self.vertices) }()
-      case 4: try { try decoder.decodeSingularUInt64Field(value: &self.bytesPulled) }()
-      case 5: try { try decoder.decodeSingularUInt32Field(value: &self.executed) }()
-      case 6: try { try decoder.decodeSingularUInt32Field(value: &self.cached) }()
-      case 60: try { try decoder.decodeSingularUInt64Field(value: &self.bytesDeduplicated) }()
-      case 61: try { try decoder.decodeSingularUInt64Field(value: &self.bytesResumed) }()
-      case 62: try { try decoder.decodeSingularUInt64Field(value: &self.bytesLeftOut) }()
-      case 63: try { try decoder.decodeSingularUInt64Field(value: &self.registryBytes) }()
-      case 64: try { try decoder.decodeSingularUInt64Field(value: &self.bytesPrefetched) }()
-      case 65: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: &self.bytesServed) }()
-      case 140: try { try decoder.decodeSingularUInt32Field(value: &self.coordinatorSlots) }()
-      case 141: try { try decoder.decodeSingularUInt32Field(value: &self.nodes) }()
-      default: break
+    _ = _uniqueStorage()
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      while let fieldNumber = try decoder.nextFieldNumber() {
+        // The use of inline closures is to circumvent an issue where the compiler
+        // allocates stack space for every case branch when no optimizations are
+        // enabled. https://github.com/apple/swift-protobuf/issues/1034
+        switch fieldNumber {
+        case 1: try { try decoder.decodeSingularStringField(value: &_storage._ref) }()
+        case 2: try { try decoder.decodeSingularStringField(value: &_storage._coordinator) }()
+        case 3: try { try decoder.decodeRepeatedMessageField(value: &_storage._vertices) }()
+        case 4: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesPulled) }()
+        case 5: try { try decoder.decodeSingularUInt32Field(value: &_storage._executed) }()
+        case 6: try { try decoder.decodeSingularUInt32Field(value: &_storage._cached) }()
+        case 7: try { try decoder.decodeSingularDoubleField(value: &_storage._seconds) }()
+        case 8: try { try decoder.decodeSingularDoubleField(value: &_storage._criticalPathSeconds) }()
+        case 9: try { try decoder.decodeSingularDoubleField(value: &_storage._exportSeconds) }()
+        case 10: try { try decoder.decodeSingularStringField(value: &_storage._previous) }()
+        case 11: try { try decoder.decodeRepeatedStringField(value: &_storage._notes) }()
+        case 12: try { try decoder.decodeRepeatedMessageField(value: &_storage._images) }()
+        case 60: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesDeduplicated) }()
+        case 61: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesResumed) }()
+        case 62: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesLeftOut) }()
+        case 63: try { try decoder.decodeSingularUInt64Field(value: &_storage._registryBytes) }()
+        case 64: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesPrefetched) }()
+        case 65: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: &_storage._bytesServed) }()
+        case 140: try { try decoder.decodeSingularUInt32Field(value: &_storage._coordinatorSlots) }()
+        case 141: try { try decoder.decodeSingularUInt32Field(value: &_storage._nodes) }()
+        default: break
+        }
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.ref.isEmpty {
-      try visitor.visitSingularStringField(value: self.ref, fieldNumber: 1)
-    }
-    if !self.coordinator.isEmpty {
-      try visitor.visitSingularStringField(value: self.coordinator, fieldNumber: 2)
-    }
-    if !self.vertices.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.vertices, fieldNumber: 3)
-    }
-    if self.bytesPulled != 0 {
-      try visitor.visitSingularUInt64Field(value: self.bytesPulled, fieldNumber: 4)
-    }
-    if self.executed != 0 {
-      try visitor.visitSingularUInt32Field(value: self.executed, fieldNumber: 5)
-    }
-    if self.cached != 0 {
-      try visitor.visitSingularUInt32Field(value: self.cached, fieldNumber: 6)
-    }
-    if self.bytesDeduplicated != 0 {
-      try visitor.visitSingularUInt64Field(value: self.bytesDeduplicated, fieldNumber: 60)
-    }
-    if self.bytesResumed != 0 {
-      try visitor.visitSingularUInt64Field(value: self.bytesResumed, fieldNumber: 61)
-    }
-    if self.bytesLeftOut != 0 {
-      try visitor.visitSingularUInt64Field(value: self.bytesLeftOut, fieldNumber: 62)
-    }
-    if self.registryBytes != 0 {
-      try visitor.visitSingularUInt64Field(value: self.registryBytes, fieldNumber: 63)
-    }
-    if self.bytesPrefetched != 0 {
-      try visitor.visitSingularUInt64Field(value: self.bytesPrefetched, fieldNumber: 64)
-    }
-    if !self.bytesServed.isEmpty {
-      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: self.bytesServed, fieldNumber: 65)
-    }
-    if self.coordinatorSlots != 0 {
-      try visitor.visitSingularUInt32Field(value: self.coordinatorSlots, fieldNumber: 140)
-    }
-    if self.nodes != 0 {
-      try visitor.visitSingularUInt32Field(value: self.nodes, fieldNumber: 141)
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      if !_storage._ref.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._ref, fieldNumber: 1)
+      }
+      if !_storage._coordinator.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._coordinator, fieldNumber: 2)
+      }
+      if !_storage._vertices.isEmpty {
+        try visitor.visitRepeatedMessageField(value: _storage._vertices, fieldNumber: 3)
+      }
+      if _storage._bytesPulled != 0 {
+        try visitor.visitSingularUInt64Field(value: _storage._bytesPulled, fieldNumber: 4)
+      }
+      if _storage._executed != 0 {
+        try visitor.visitSingularUInt32Field(value: _storage._executed, fieldNumber: 5)
+      }
+      if _storage._cached != 0 {
+        try visitor.visitSingularUInt32Field(value: _storage._cached, fieldNumber: 6)
+      }
+      if _storage._seconds.bitPattern != 0 {
+        try visitor.visitSingularDoubleField(value: _storage._seconds, fieldNumber: 7)
+      }
+      if _storage._criticalPathSeconds.bitPattern != 0 {
+        try visitor.visitSingularDoubleField(value: _storage._criticalPathSeconds, fieldNumber: 8)
+      }
+      if _storage._exportSeconds.bitPattern != 0 {
+        try visitor.visitSingularDoubleField(value: _storage._exportSeconds, fieldNumber: 9)
+      }
+      if !_storage._previous.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._previous, fieldNumber: 10)
+      }
+      if !_storage._notes.isEmpty {
+        try visitor.visitRepeatedStringField(value: _storage._notes, fieldNumber: 11)
+      }
+      if !_storage._images.isEmpty {
+        try visitor.visitRepeatedMessageField(value: _storage._images, fieldNumber: 12)
+      }
+      if _storage._bytesDeduplicated != 0 {
+        try visitor.visitSingularUInt64Field(value: _storage._bytesDeduplicated, fieldNumber: 60)
+      }
+      if _storage._bytesResumed != 0 {
+        try visitor.visitSingularUInt64Field(value: _storage._bytesResumed, fieldNumber: 61)
+      }
+      if _storage._bytesLeftOut != 0 {
+        try visitor.visitSingularUInt64Field(value: _storage._bytesLeftOut, fieldNumber: 62)
+      }
+      if _storage._registryBytes != 0 {
+        try visitor.visitSingularUInt64Field(value: _storage._registryBytes, fieldNumber: 63)
+      }
+      if _storage._bytesPrefetched != 0 {
+        try visitor.visitSingularUInt64Field(value: _storage._bytesPrefetched, fieldNumber: 64)
+      }
+      if !_storage._bytesServed.isEmpty {
+        try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: _storage._bytesServed, fieldNumber: 65)
+      }
+      if _storage._coordinatorSlots != 0 {
+        try visitor.visitSingularUInt32Field(value: _storage._coordinatorSlots, fieldNumber: 140)
+      }
+      if _storage._nodes != 0 {
+        try visitor.visitSingularUInt32Field(value: _storage._nodes, fieldNumber: 141)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_V1_ExplainResponse, rhs: Peerbuild_V1_ExplainResponse) -> Bool {
-    if lhs.ref != rhs.ref {return false}
-    if lhs.coordinator != rhs.coordinator {return false}
-    if lhs.vertices != rhs.vertices {return false}
-    if lhs.bytesPulled != rhs.bytesPulled {return false}
-    if lhs.executed != rhs.executed {return false}
-    if lhs.cached != rhs.cached {return false}
-    if lhs.bytesDeduplicated != rhs.bytesDeduplicated {return false}
-    if lhs.bytesResumed != rhs.bytesResumed {return false}
-    if lhs.bytesLeftOut != rhs.bytesLeftOut {return false}
-    if lhs.registryBytes != rhs.registryBytes {return false}
-    if lhs.bytesPrefetched != rhs.bytesPrefetched {return false}
-    if lhs.bytesServed != rhs.bytesServed {return false}
-    if lhs.coordinatorSlots != rhs.coordinatorSlots {return false}
-    if lhs.nodes != rhs.nodes {return false}
+    if lhs._storage !== rhs._storage {
+      let storagesAreEqual: Bool = withExtendedLifetime((lhs._storage, rhs._storage)) { (_args: (_StorageClass, _StorageClass)) in
+        let _storage = _args.0
+        let rhs_storage = _args.1
+        if _storage._ref != rhs_storage._ref {return false}
+        if _storage._coordinator != rhs_storage._coordinator {return false}
+        if _storage._vertices != rhs_storage._vertices {return false}
+        if _storage._bytesPulled != rhs_storage._bytesPulled {return false}
+        if _storage._executed != rhs_storage._executed {return false}
+        if _storage._cached != rhs_storage._cached {return false}
+        if _storage._seconds != rhs_storage._seconds {return false}
+        if _storage._criticalPathSeconds != rhs_storage._criticalPathSeconds {return false}
+        if _storage._exportSeconds != rhs_storage._exportSeconds {return false}
+        if _storage._previous != rhs_storage._previous {return false}
+        if _storage._notes != rhs_storage._notes {return false}
+        if _storage._images != rhs_storage._images {return false}
+        if _storage._bytesDeduplicated != rhs_storage._bytesDeduplicated {return false}
+        if _storage._bytesResumed != rhs_storage._bytesResumed {return false}
+        if _storage._bytesLeftOut != rhs_storage._bytesLeftOut {return false}
+        if _storage._registryBytes != rhs_storage._registryBytes {return false}
+        if _storage._bytesPrefetched != rhs_storage._bytesPrefetched {return false}
+        if _storage._bytesServed != rhs_storage._bytesServed {return false}
+        if _storage._coordinatorSlots != rhs_storage._coordinatorSlots {return false}
+        if _storage._nodes != rhs_storage._nodes {return false}
+        return true
+      }
+      if !storagesAreEqual {return false}
+    }
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

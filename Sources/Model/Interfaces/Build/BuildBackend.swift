@@ -2,6 +2,7 @@ package import ClusterModel
 package import LLB
 package import OCI
 package import SourcePolicies
+package import Transfer
 
 /// Runs builds for the client API.
 ///
@@ -19,6 +20,8 @@ package protocol BuildBackend: Sendable {
     ///
     /// `failure` says why later builds on other nodes may still get the results; nil if none can.
     func revoke(_ selection: ResultSelection) async -> (generation: Int64, failure: String?)
+    /// Returns the list of a layer's files, without moving the layer; nil if no node or bucket has it.
+    func manifest(of layer: Digest, from holders: [PeerID]) async -> LayerManifest?
 }
 
 /// A running build, from the `Control.Solve` request to its response.

@@ -1,5 +1,6 @@
 package import Authorization
 package import ClusterModel
+package import OCI
 
 /// The node's side of `peerbuild status`, `explain`, `drain`, `du` and related commands.
 ///
@@ -121,6 +122,39 @@ package struct BuildReport: Sendable, Hashable {
     /// Whether the build has ended here without a result, so that another coordinator may have continued it.
     package var hasFailed = false
 
+    /// The time since its start, and that of its exports.
+    package var seconds: Double = 0
+    package var exportSeconds: Double = 0
+    /// The layers of the images that it has exported, by platform.
+    package var images: [String: [Layer]] = [:]
+
+    /// A layer that a step has made, and where its manifest can be found later.
+    package struct Layer: Sendable, Hashable {
+        /// Nil if only a registry or a remote cache has it.
+        package var id: Digest?
+        package var holders: [PeerID]
+        package var vertex: Digest?
+
+        package init(_ layer: LayerDescriptor, holders: [Holder], vertex: Digest?) {
+            id = layer.isLazy ? nil : layer.id
+            self.holders = Array(holders.nodes.prefix(3))
+            self.vertex = vertex
+        }
+    }
+
+    /// The last measurement of a step that is running.
+    package struct Running: Sendable, Hashable {
+        package var usage: StepUsage
+        package var lastOutput: String
+        package var silentSeconds: Double
+
+        package init(usage: StepUsage, lastOutput: String, silentSeconds: Double) {
+            self.usage = usage
+            self.lastOutput = lastOutput
+            self.silentSeconds = silentSeconds
+        }
+    }
+
     /// The bytes transferred for all vertices and the export.
     package var moved: TransferredBytes { vertices.reduce(exportMoved) { $0 + $1.moved } }
 
@@ -148,6 +182,11 @@ package struct BuildReport: Sendable, Hashable {
         package var queuedSeconds: Double?
         /// The sum over the runs of its container; nil for other operations, and for cache hits.
         package var usage: StepUsage?
+        /// Nil after the container's end, except for a cancelled step.
+        package var running: Running?
+        /// The layers that it has added; empty while the build runs.
+        package var layers: [Layer] = []
+        package var isOnCriticalPath: Bool = false
 
         package init(digest: String, name: String, node: String, outcome: Outcome) {
             self.digest = digest

@@ -10,7 +10,7 @@ internal import DockerfileFrontend
 internal import Execution
 internal import Gossip
 package import Interfaces
-internal import OCI
+package import OCI
 internal import Processes
 internal import Provenance
 internal import Scheduler
@@ -18,6 +18,7 @@ internal import Solver
 internal import Synchronization
 internal import Tasks
 internal import Telemetry
+package import Transfer
 internal import Worker
 
 /// Tracks the builds that this node coordinates: the running ones, and reports of the last finished ones.
@@ -193,6 +194,12 @@ package final class BuildController: BuildBackend, NodeComponent {
         return (generation, failure ?? problem.map { "it is not durable yet: \($0)" })
     }
 
+    package func manifest(of layer: Digest, from holders: [PeerID]) async -> LayerManifest? {
+        let tree: Assignment.Input = Assignment.Input(
+            chain: LayerChain([LayerDescriptor(id: layer, bytes: 0)]), holders: holders.map(Holder.node))
+        return try? await coordinator.fetcher.forReplication.manifests(of: tree).first
+    }
+
     private func checkpoints(of request: BuildRequest) -> CheckpointReplicator? {
         guard request.client.hasOtherNodes, let (stores, mounts) = checkpointed else { return nil }
         return CheckpointReplicator(
@@ -223,8 +230,11 @@ package final class BuildController: BuildBackend, NodeComponent {
             guard (try? await Task.sleep(for: timeout - max(.zero, build.request.client.elapsed))) != nil else {
                 return
             }
+            let steps: [String] = build.progress.runningSteps
+            let rest: String = steps.count > 1 ? " and \(steps.count - 1) more" : ""
+            let place: String = steps.first.map { ", in the step \($0.prefix(200))\(rest)" } ?? ""
             await build.stop(
-                reason: "the build ran longer than its timeout of \(timeout.components.seconds) s; "
+                reason: "the build ran longer than its timeout of \(timeout.components.seconds) s\(place); "
                     + "if it does not hang, \(setting)")
         }
     }

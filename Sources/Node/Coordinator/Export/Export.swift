@@ -46,10 +46,19 @@ struct Export: Sendable {
             // The previous exporter may have found corrupt data and rebuilt the result.
             if index > 0 { trees = try await build.trees(of: result, lazily: isLazy) }
             // Transfers made while solving the trees are counted with their steps.
+            let start: ContinuousClock.Instant = .now
             let (keys, moved) = try await TransferStats.counting { [trees] in
                 try await export(exporter, index: index, trees, result)
             }
             build.progress.addExport(moved)
+            let makesImage: Bool = ExporterRegistry.exporter(for: exporter.type)?.makesImage == true
+            let items: [ExportInput.Item] = makesImage ? try Self.items(trees, result) : []
+            build.progress.updateTimeline { notes in
+                notes.exportSeconds += start.duration(to: .now).inSeconds
+                for item in items {
+                    notes.images[item.platform.description] = Assignment.Input(chain: item.chain, holders: item.holders)
+                }
+            }
             build.recordExport(index, keys)
             let saved = [response, keys].compactMap { $0[ImageDestinations.responseKey] }
             response.merge(keys) { $1 }

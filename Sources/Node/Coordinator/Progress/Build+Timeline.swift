@@ -36,7 +36,12 @@ extension Build {
     func closeTimeline(failure: String?) async {
         guard isShown else { return }
         let outcomes = await node.solver.outcomes(for: id)
+        let ordered: [DefinitionGraph] = graphs.sorted { ($0.key.count, $0.key) < ($1.key.count, $1.key) }.map(\.value)
+        var seen: Set<Digest> = []
+        let vertices: [Vertex] = ordered.flatMap(\.vertices).filter { seen.insert($0.digest).inserted }
+        let layers: StepLayers = StepLayers(of: vertices, results: outcomes.compactMapValues(\.result))
         progress.updateTimeline { notes in
+            notes.layers = layers
             for (digest, outcome) in outcomes where notes.activities[digest]?.key == nil {
                 notes.activities[digest, default: .init()].key = outcome.key?.digest
             }
@@ -53,6 +58,10 @@ struct TimelineNotes: Sendable {
     /// Nanoseconds since 1970.
     var ended: Int64?
     var failure: String?
+    var layers: StepLayers = StepLayers()
+    /// The exported images, by platform.
+    var images: [String: Assignment.Input] = [:]
+    var exportSeconds: Double = 0
 
     mutating func record(_ vertex: Vertex) {
         kinds[vertex.digest] =

@@ -25,6 +25,16 @@ package final class BuildProgress: Sendable {
         var exportWarnings: Set<String> = []
         /// The dashboard URL, until it is shown.
         var link: String?
+
+        /// The step that ended last, the input that it waited for longest, and so on.
+        var criticalPath: Set<Digest> {
+            func last(of digests: some Sequence<Digest>) -> VertexProgress? {
+                digests.lazy.compactMap { self.vertices[$0] }.filter { $0.started != nil && !$0.isCached }
+                    .max { $0.completed ?? .max < $1.completed ?? .max }
+            }
+            guard let end = last(of: reports.keys) else { return [] }
+            return Set(sequence(first: end) { last(of: $0.inputs) }.map(\.digest))
+        }
     }
 
     private static let linkPrefix = "[live] "
@@ -162,6 +172,14 @@ package final class BuildProgress: Sendable {
         state.withLock { $0.reports[digest] = vertex }
     }
 
+    /// The names of the steps that have started and not ended, the oldest first.
+    var runningSteps: [String] {
+        let open: [VertexProgress] = state.withLock {
+            $0.vertices.values.filter { $0.started != nil && $0.completed == nil }
+        }
+        return open.sorted { $0.started ?? 0 < $1.started ?? 0 }.map(\.name)
+    }
+
     /// The outcome of a vertex, and its node.
     func outcome(of digest: Digest) -> (StepRecord.Outcome, String) {
         let (vertex, report) = state.withLock { ($0.vertices[digest], $0.reports[digest]) }
@@ -189,6 +207,7 @@ package final class BuildProgress: Sendable {
     /// `name` maps node ids to names.
     func report(reference: String, coordinator: String, name: (PeerID) -> String) -> BuildReport {
         var report = state.withLock { state in
+            let (end, path): (Int64, Set<Digest>) = (state.notes.ended ?? UnixTime.now(), state.criticalPath)
             let vertices = state.order.compactMap { digest -> BuildReport.Vertex? in
                 // The solver reports an outcome only with a result.
                 var report = state.reports[digest]
@@ -200,10 +219,22 @@ package final class BuildProgress: Sendable {
                     // Progress output and the dashboard count every step before a cache hit as cached.
                     report = BuildReport.Vertex(digest: "\(digest)", name: vertex.name, node: "", outcome: .cached)
                 }
+                if report?.outcome == .unfinished || report?.outcome == .failed,
+                    let ran = state.notes.activities[digest]?.ran
+                {
+                    report?.seconds = Double(max(0, (state.vertices[digest]?.completed ?? end) - ran)) / 1e9
+                }
+                report?.layers = state.notes.layers.byVertex[digest] ?? []
+                report?.isOnCriticalPath = path.contains(digest)
                 return report
             }
             var report = BuildReport(reference: reference, coordinator: coordinator, vertices: vertices)
             report.exportMoved = state.exportMoved
+            report.seconds = Double(max(0, end - started)) / 1e9
+            report.exportSeconds = state.notes.exportSeconds
+            report.images = state.notes.images.mapValues {
+                state.notes.layers.layers(of: $0.chain, holders: $0.holders)
+            }
             report.hasFailed = state.notes.failure != nil
             return report
         }

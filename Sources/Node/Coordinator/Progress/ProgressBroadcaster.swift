@@ -29,6 +29,8 @@ final class ProgressBroadcaster: Sendable {
         var activity = StepActivity()
     }
 
+    private static let lineBytesMax: Int = 300
+
     let digest: Digest
     private let state: Mutex<State>
 
@@ -145,6 +147,17 @@ final class ProgressBroadcaster: Sendable {
             for build in state.builds { build.updateTimeline { $0.activities[digest] = activity } }
             for relay in state.relays { relay.updateActivity { $0 = activity } }
         }
+    }
+
+    /// Shows the state of a container that is running, with the last line of its output.
+    func sampled(_ usage: StepUsage) {
+        let (logs, started): ([VertexLog], Int64?) = state.withLock { (Array($0.logs.suffix(4)), $0.activity.ran) }
+        let tail: [UInt8] = logs.flatMap { $0.bytes.suffix(Self.lineBytesMax) }
+        let line: ArraySlice<UInt8>? = tail.split { $0 == UInt8(ascii: "\n") || $0 == UInt8(ascii: "\r") }.last
+        let running: BuildReport.Running = BuildReport.Running(
+            usage: usage, lastOutput: String(decoding: line?.prefix(Self.lineBytesMax) ?? [], as: UTF8.self),
+            silentSeconds: (logs.last?.timestamp ?? started).map { Double(UnixTime.now() - $0) / 1e9 } ?? 0)
+        updateReport { $0.running = running }
     }
 
     func updateReport(_ body: (inout BuildReport.Vertex) -> Void) {

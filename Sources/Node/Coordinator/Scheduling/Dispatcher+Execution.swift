@@ -123,8 +123,12 @@ extension Dispatcher {
                 broadcaster.updateReport { $0.starts.append(start) }
             },
             measured: { [runs = work.runs] run in
+                guard run.sample == nil else { return broadcaster.sampled(run) }
                 runs.add(run)
-                broadcaster.updateReport { $0.usage = run.adding($0.usage) }
+                broadcaster.updateReport {
+                    $0.usage = run.adding($0.usage)
+                    $0.running = nil
+                }
             }, interrupted: { [starts = work.starts] in starts.interrupted(by: $0) })
     }
 }

@@ -81,6 +81,9 @@ extension NodeConfiguration {
             help: "Put every job into an untrusted child scope, not only pull requests",
             default: "false; required for the provider oidc"),
         Setting(
+            \.trustedEvents, .list(.string()), .file, key: "trusted-events",
+            help: "GitHub events whose jobs get the rule's scope instead of a child: merge_group, pull_request"),
+        Setting(
             \.issuer.keysURL, .optional(.secureURL), .file, key: "jwks-url", help: "URL of the issuer's keys",
             default: "from the issuer's discovery document"),
         Setting(

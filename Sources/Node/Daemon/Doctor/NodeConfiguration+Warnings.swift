@@ -129,6 +129,9 @@ extension NodeConfiguration {
             rule.doubts.map {
                 (true, "login.rule number \(index + 1) \($0)", "correct it, or the rule may match no token")
             }
+                + [rule.trustWarning].compactMap(\.self).map {
+                    (true, "login.rule number \(index + 1) \($0)", "remove trusted-events unless you intend that")
+                }
         }
         return rules + [
             (address == nil, "\(unreachable) its HTTP port is off", "set --http 0.0.0.0:7980"),

@@ -1,4 +1,6 @@
 internal import Cluster
+internal import ClusterModel
+internal import ClusterSettings
 internal import Interfaces
 internal import Synchronization
 

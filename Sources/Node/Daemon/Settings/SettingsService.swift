@@ -3,6 +3,7 @@ internal import Cluster
 internal import ClusterModel
 internal import ClusterSettings
 internal import Foundation
+internal import Interfaces
 internal import Logging
 internal import OCI
 internal import SwiftProtobuf

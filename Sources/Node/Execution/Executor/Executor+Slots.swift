@@ -64,7 +64,7 @@ extension Executor {
             let share = StepResourceOptions(
                 cpuWeight: slot.isSpare ? slots.count + 1 : 1,
                 expectedBytes: request.isExclusive ? nil : request.memoryBytes,
-                reportCPUs: slot.reportCPUs
+                reportCPUs: slot.reportCPUs, reportSample: observer.measured
             ) { measured, kill in
                 var usage = measured
                 usage.build = execution.build.id.rawValue

@@ -108,7 +108,7 @@ package struct StepRequest: Sendable {
         var progress: OperationContext.Progress
         /// Called each time the step's process starts on a node (`StepAttempt`).
         var attemptBegan: @Sendable (StepStart) -> Void
-        /// Called after each run of the step's container, before the outcome.
+        /// Called after each run of the step's container, before the outcome; with a `sample`, during the run.
         var measured: @Sendable (StepUsage) -> Void
         /// Called before the outcome, if the node has begun another start and has not got as far as the process.
         var interrupted: @Sendable (StepStart.Cause) -> Void

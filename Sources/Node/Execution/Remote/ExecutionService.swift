@@ -299,6 +299,7 @@ final class StepEventQueue: Sendable {
                 waiting[waiting.count - 1].log.bytes.append(log.bytes)
             case (.progress(let before), .progress(let progress)) where before.id == progress.id:
                 waiting[waiting.count - 1] = event
+            case (.usage(let before), .usage) where before.hasSample: waiting[waiting.count - 1] = event
             default: waiting.append(event)
             }
         }

@@ -1667,11 +1667,38 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
 
     package var shortOfCpu: Bool = false
 
+    /// Set while the container runs.
+    package var sample: Peerbuild_Peer_V1_ExecuteEvent.Sample {
+      get {_sample ?? Peerbuild_Peer_V1_ExecuteEvent.Sample()}
+      set {_sample = newValue}
+    }
+    /// Returns true if `sample` has been explicitly set.
+    package var hasSample: Bool {self._sample != nil}
+    /// Clears the value of `sample`. Subsequent reads from it will return its default value.
+    package mutating func clearSample() {self._sample = nil}
+
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
 
     fileprivate var _availableBytes: Int64? = nil
+    fileprivate var _sample: Peerbuild_Peer_V1_ExecuteEvent.Sample? = nil
+  }
+
+  package nonisolated struct Sample: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var cpus: Double = 0
+
+    package var memoryBytes: Int64 = 0
+
+    package var programs: [String] = []
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
   }
 
   package init() {}
@@ -6161,7 +6188,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Attempt: SwiftProtobuf.Mess
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Usage: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_ExecuteEvent.protoMessageName + ".Usage"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}seconds\0\u{3}cpu_seconds\0\u{3}cpu_wait_seconds\0\u{3}peak_bytes\0\u{3}available_bytes\0\u{1}build\0\u{3}oom_killed\0\u{3}short_of_memory\0\u{3}short_of_cpu\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}seconds\0\u{3}cpu_seconds\0\u{3}cpu_wait_seconds\0\u{3}peak_bytes\0\u{3}available_bytes\0\u{1}build\0\u{3}oom_killed\0\u{3}short_of_memory\0\u{3}short_of_cpu\0\u{1}sample\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6178,6 +6205,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Usage: SwiftProtobuf.Messag
       case 7: try { try decoder.decodeSingularBoolField(value: &self.oomKilled) }()
       case 8: try { try decoder.decodeSingularBoolField(value: &self.shortOfMemory) }()
       case 9: try { try decoder.decodeSingularBoolField(value: &self.shortOfCpu) }()
+      case 10: try { try decoder.decodeSingularMessageField(value: &self._sample) }()
       default: break
       }
     }
@@ -6215,6 +6243,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Usage: SwiftProtobuf.Messag
     if self.shortOfCpu != false {
       try visitor.visitSingularBoolField(value: self.shortOfCpu, fieldNumber: 9)
     }
+    try { if let v = self._sample {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 10)
+    } }()
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -6228,6 +6259,47 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Usage: SwiftProtobuf.Messag
     if lhs.oomKilled != rhs.oomKilled {return false}
     if lhs.shortOfMemory != rhs.shortOfMemory {return false}
     if lhs.shortOfCpu != rhs.shortOfCpu {return false}
+    if lhs._sample != rhs._sample {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Sample: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_ExecuteEvent.protoMessageName + ".Sample"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}cpus\0\u{3}memory_bytes\0\u{1}programs\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularDoubleField(value: &self.cpus) }()
+      case 2: try { try decoder.decodeSingularInt64Field(value: &self.memoryBytes) }()
+      case 3: try { try decoder.decodeRepeatedStringField(value: &self.programs) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if self.cpus.bitPattern != 0 {
+      try visitor.visitSingularDoubleField(value: self.cpus, fieldNumber: 1)
+    }
+    if self.memoryBytes != 0 {
+      try visitor.visitSingularInt64Field(value: self.memoryBytes, fieldNumber: 2)
+    }
+    if !self.programs.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.programs, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ExecuteEvent.Sample, rhs: Peerbuild_Peer_V1_ExecuteEvent.Sample) -> Bool {
+    if lhs.cpus != rhs.cpus {return false}
+    if lhs.memoryBytes != rhs.memoryBytes {return false}
+    if lhs.programs != rhs.programs {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -450,6 +450,11 @@ package enum PeerMessage {
         message.oomKilled = usage.oomKills > 0
         message.shortOfMemory = usage.isShortOfMemory
         message.shortOfCpu = usage.isShortOfCPU
+        if let sample = usage.sample {
+            message.sample.cpus = sample.cpus
+            message.sample.memoryBytes = sample.memoryBytes
+            message.sample.programs = sample.programs
+        }
         return message
     }
 
@@ -466,6 +471,11 @@ package enum PeerMessage {
         usage.oomKills = message.oomKilled ? 1 : 0
         usage.isShortOfMemory = message.shortOfMemory
         usage.isShortOfCPU = message.shortOfCpu
+        if message.hasSample {
+            usage.sample = StepUsage.Sample(
+                cpus: seconds(message.sample.cpus), memoryBytes: StepUsage.clamped(bytes: message.sample.memoryBytes),
+                programs: message.sample.programs.prefix(StepUsage.Sample.programsMax).map { String($0.prefix(64)) })
+        }
         return usage
     }
 }

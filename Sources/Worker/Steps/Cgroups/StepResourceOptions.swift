@@ -11,15 +11,19 @@ package struct StepResourceOptions: Sendable {
 
     /// Called while the container runs, when the CPUs that it uses or waits for have changed.
     let reportCPUs: (@Sendable (Double) -> Void)?
+    /// Called every few seconds while the container runs.
+    let reportSample: (@Sendable (StepUsage) -> Void)?
 
     package init(
         cpuWeight: Int = 1, expectedBytes: Int64? = 0, reportCPUs: (@Sendable (Double) -> Void)? = nil,
+        reportSample: (@Sendable (StepUsage) -> Void)? = nil,
         reportUsage: @escaping @Sendable (StepUsage, MemoryUsage.OOMKill?) -> Void = { _, _ in }
     ) {
         self.cpuWeight = cpuWeight
         self.expectedBytes = expectedBytes
         self.reportUsage = reportUsage
         self.reportCPUs = reportCPUs
+        self.reportSample = reportSample
     }
 }
 

@@ -1,0 +1,82 @@
+internal import ClusterModel
+internal import ImageDiff
+internal import Interfaces
+internal import Protos
+internal import SwiftProtobuf
+internal import Tasks
+internal import Transfer
+
+/// Finds the steps that have cost most, and compares their last two runs (`peerbuild why --repeats`).
+struct RepeatsQuery: Sendable {
+    private typealias Run = (build: RecordedBuilds.Build, step: Peerbuild_V1_VertexReport)
+
+    private static let stepsMax: Int = 5
+    /// The number of a step's last runs whose causes are compared.
+    private static let causesMax: Int = 9
+    private static let timeout: Duration = .seconds(10)
+
+    let builds: RecordedBuilds
+
+    /// `text` is a part of the steps' names, or empty.
+    func answer(step text: String) async -> Peerbuild_V1_RepeatsResponse {
+        let all: [RecordedBuilds.Build] = await builds.builds(builds.references())
+        let reports: [Peerbuild_V1_ExplainResponse?] = await all.concurrentMap(limit: RecordedBuilds.readsMax) {
+            await builds.report(of: $0)
+        }
+        // Only the steps of a project's newest successful build count, so that an edited step starts afresh.
+        var current: [[String]: Set<String>] = [:]
+        var runs: [[String]: [Run]] = [:]
+        for (build, report) in zip(all, reports) {
+            guard let steps = report?.stepsByTitle else { continue }
+            if current[build.project] == nil, !build.record.hasError { current[build.project] = Set(steps.keys) }
+            for (title, step) in steps
+            where step.outcome == "executed" && !step.starts.isEmpty && current[build.project]?.contains(title) != false
+                && (text.isEmpty || step.name.lowercased().contains(text.lowercased()))
+            {
+                runs[build.project + [title], default: []].append((build, step))
+            }
+        }
+        let costliest: [[Run]] = runs.values.filter { $0.count > 1 }.sorted { Self.seconds($0) > Self.seconds($1) }
+        var response: Peerbuild_V1_RepeatsResponse = Peerbuild_V1_RepeatsResponse()
+        response.steps = await Array(costliest.prefix(Self.stepsMax)).concurrentMap { await describe($0) }
+        response.builds = UInt32(clamping: reports.count { $0 != nil })
+        response.periodSeconds = all.last.map { Double(UnixTime.now() - $0.entry.created) / 1e9 } ?? 0
+        if response.builds < all.count {
+            response.notes.append(
+                "builds that are left out, because no live node has their reports: \(all.count - Int(response.builds))")
+        }
+        return response
+    }
+
+    private static func seconds(_ runs: [Run]) -> Double { runs.reduce(0) { $0 + $1.step.seconds } }
+
+    /// `runs` are at least two, newest first.
+    private func describe(_ runs: [Run]) async -> Peerbuild_V1_RepeatsResponse.Step {
+        var step: Peerbuild_V1_RepeatsResponse.Step = Peerbuild_V1_RepeatsResponse.Step()
+        step.name = runs[0].step.name
+        step.project = runs[0].build.name
+        step.scope = runs[0].build.entry.scope.path
+        step.runs = UInt32(clamping: runs.count)
+        step.seconds = Self.seconds(runs)
+        step.exported = runs[0].step.exported
+        step.usualCause =
+            await CacheMissQuery(history: builds.history).usualCause(
+                of: runs.prefix(Self.causesMax).map { ($0.build.entry, $0.step.digest) }) ?? ""
+        let manifests: [LayerManifest] = await builds.manifests(
+            of: runs.prefix(2).compactMap(\.step.layers.last), within: Self.timeout
+        ) { $0 }.compactMap(\.self)
+        guard manifests.count == 2,
+            let output = try? await Computation.run({ RepeatedOutput(manifests[0], after: manifests[1]) })
+        else { return step }
+        step.output = .with {
+            $0.bytes = UInt64(clamping: manifests[0].contentBytes)
+            $0.files = UInt64(clamping: manifests[0].fileCount)
+            $0.bytesChange = manifests[0].contentBytes - manifests[1].contentBytes
+            $0.repeatedBytes = UInt64(clamping: output.bytes)
+            $0.repeatedFiles = UInt64(clamping: output.files)
+            $0.directory = output.directory ?? ""
+            $0.cacheDirectories = output.cacheDirectories
+        }
+        return step
+    }
+}

@@ -1,0 +1,110 @@
+internal import Foundation
+internal import RegistryFixtures
+internal import Testing
+
+extension EndToEnd {
+    /// `peerbuild explain`, `diff`, `waste` and `why` for two commits of one project.
+    @Suite struct ImageAnswers {
+        private static let dockerfile = """
+            FROM base
+            WORKDIR /app
+            RUN head -c 70000 /dev/urandom >download && cp download copy && cp download third
+            COPY --link Dockerfile /
+            COPY . src
+            ARG SIZE
+            RUN rm download && mkdir -p /root/.npm && head -c 90000 /dev/zero >/root/.npm/a && head -c $SIZE /dev/zero >large
+            ENV SIZE=$SIZE
+            """
+
+        @Test func `a node that has built nothing explains sizes, differences, waste and repeats`() async throws {
+            let registry = try await DockerRegistry.start()
+            defer { registry.stop() }
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a"], in: workspace)
+                let (a, name) = (try cluster["a"], registry.host + "/app")
+                let context = try workspace.context(Self.dockerfile)
+                for (version, size) in [(1, 1_000), (2, 3_000_000)] {
+                    for file in ["main.c", ".git/HEAD", ".git/index"] {
+                        try workspace.write("\(version)", to: "\(context.dropFirst(workspace.path.count))/\(file)")
+                    }
+                    try await a.mustBuild(
+                        context, base: cluster.base,
+                        ["--build-arg", "SIZE=\(size)", "--push", "-t", "\(name):\(version)"])
+                }
+                let b = try TestNode(
+                    "b", in: workspace, join: [try await a.peerAddress()], keyFile: workspace.path + "/key")
+                try await b.start()
+                try await b.waitForMember("a", "alive", within: 60)
+                func output(_ arguments: String...) async throws -> String {
+                    let result = try await b.command(arguments)
+                    #expect(result.status == 0, "\(result)")
+                    return result.output
+                }
+
+                let listed = try await output("history", "ls", "--filter", "image==\(name):2").split(separator: "\n")
+                try #require(listed.count == 2)
+                #expect(
+                    try await output("history", "ls", "--filter", "image==" + name).split(separator: "\n").count == 3)
+                let explained = try await output("explain", String(listed[1].prefix(9)))
+                #expect(
+                    explained.hasPrefix("total ") && explained.contains(/3\.1MB +\+3\.0MB +2 .*RUN rm/), "\(explained)")
+                #expect(explained.contains(/cached.* 210\.0kB +3 .*RUN head/), "\(explained)")
+
+                for source in [[], ["--pull"]] {
+                    let diff = try await b.command(["diff", name + ":1", name + ":2"] + source).output
+                    #expect(
+                        diff.contains("0 added, 0 removed, 4 changed") && diff.contains("SIZE=3000000\"]"), "\(diff)")
+                    #expect(diff.contains(/STEP\n\+3\.0MB +1 +changed +\/app\/large .*RUN/), "\(diff)")
+                    let waste = try await b.command(["waste", name + ":2"] + source).output
+                    #expect(
+                        waste.contains(
+                            /70\.0kB in 1 file: \/app\/download\n  written by .*urandom.*\n  deleted by .*rm download/),
+                        "\(waste)")
+                    #expect(
+                        waste.contains(/\/app\/copy, .*\n  \/app\/third,/)
+                            && waste.contains(/\n  \/Dockerfile, written by .*COPY/), "\(waste)")
+                }
+                #expect(try await b.status().counters.layerBytesPulled == 0)
+
+                let why = try await output("why")
+                #expect(
+                    why.ranges(of: ".git").count == 1 && why.ranges(of: "main.c").count == 1
+                        && why.contains("2 steps ran"), "\(why)")
+                let repeats = try await output("why", "--repeats")
+                #expect(repeats.contains("2 % of the bytes and 50 % of the files"), "\(repeats)")
+                #expect(
+                    repeats.contains("hint: RUN --mount=type=cache,target=/root/.npm\n")
+                        && repeats.contains("image will no longer"))
+
+                try await a.mustBuild(
+                    context, base: cluster.base, ["--build-arg", "SIZE=1", "--build-arg", "SOURCE_DATE_EPOCH=5"])
+                #expect(try await output("why", "urandom").contains("SOURCE_DATE_EPOCH"))
+                #expect(try await b.command(["waste", "nothing"]).errors.contains("peerbuild history ls"))
+            }
+        }
+
+        @Test func `a step that hangs on another node shows its programs without arguments, and who has cancelled it`()
+            async throws
+        {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b"], in: workspace)
+                let a = try cluster["a"]
+                let b = try cluster["b"]
+                let build = try b.startBuild(
+                    try workspace.context("FROM base\nRUN echo begun-$((1+1)); sleep $((300+301)); true"),
+                    base: cluster.base,
+                    ["--constraint", "org.mobyproject.buildkit.worker.hostname=a"])
+                var (reference, explained) = ("", "")
+                try await eventually("the step is shown", state: { explained + build.errors }) {
+                    let listed = try await a.command(["history", "ls"]).output.split(separator: "\n").dropFirst()
+                    reference = String(listed.first?.prefix { $0 != " " } ?? "none")
+                    explained = try await a.command(["explain", reference]).output
+                    return explained.contains(/sleep; 0\.0 CPUs, .* ago: begun-2/)
+                }
+                #expect(!explained.contains("sleep 601"))
+                #expect(try await a.command(["cancel", reference]).status == 0)
+                #expect(try await build.end().errors.contains("`peerbuild cancel` by uid:0"))
+            }
+        }
+    }
+}
