@@ -206,8 +206,10 @@ extension EndToEnd {
                     try await added.start()
                     #expect(try await added.command(build).status == 0)
                 }
-                try await bucket.refresh(TestCluster(nodes: [again], base: BaseImage.make(in: workspace), network: nil))
-                #expect(try await again.command(build).status == 0)
+                try await eventually("the node reads the bucket", within: 120) {
+                    _ = try await again.command(["doctor"])
+                    return try await again.command(build).status == 0
+                }
                 #expect(try await again.settings() == text)
                 for object in try await bucket.objects() {
                     #expect(try await !bucket.read(object).contains(Array("private-mirror".utf8)))

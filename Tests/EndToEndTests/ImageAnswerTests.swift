@@ -35,8 +35,10 @@ extension EndToEnd {
                     "b", in: workspace, join: [try await a.peerAddress()], keyFile: workspace.path + "/key")
                 try await b.start()
                 try await b.waitForMember("a", "alive", within: 60)
-                func output(_ arguments: String...) async throws -> String {
-                    let result = try await b.command(arguments)
+                func output(_ arguments: String..., more: [String] = []) async throws -> String {
+                    let result = try await workspace.run(
+                        [try TestNode.binary()] + arguments + more + ["--addr", b.address],
+                        environment: ["COLUMNS": "250"])
                     #expect(result.status == 0, "\(result)")
                     return result.output
                 }
@@ -51,11 +53,11 @@ extension EndToEnd {
                 #expect(explained.contains(/cached.* 210\.0kB +3 .*RUN head/), "\(explained)")
 
                 for source in [[], ["--pull"]] {
-                    let diff = try await b.command(["diff", name + ":1", name + ":2"] + source).output
+                    let diff = try await output("diff", name + ":1", name + ":2", more: source)
                     #expect(
                         diff.contains("0 added, 0 removed, 4 changed") && diff.contains("SIZE=3000000\"]"), "\(diff)")
                     #expect(diff.contains(/STEP\n\+3\.0MB +1 +changed +\/app\/large .*RUN/), "\(diff)")
-                    let waste = try await b.command(["waste", name + ":2"] + source).output
+                    let waste = try await output("waste", name + ":2", more: source)
                     #expect(
                         waste.contains(
                             /70\.0kB in 1 file: \/app\/download\n  written by .*urandom.*\n  deleted by .*rm download/),

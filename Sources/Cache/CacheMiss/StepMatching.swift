@@ -1,5 +1,15 @@
 /// Pairs the steps of one build with the corresponding steps of another build.
-enum StepMatching {
+package enum StepMatching {
+    /// Like `counterparts(of:in:)` for the steps' names, which change with their numbers and their variables.
+    package static func counterparts(ofNames new: [String], in old: [String]) -> [Int?] {
+        func record(_ name: String) -> StepRecord {
+            var step: StepRecord = StepRecord()
+            step.name = name
+            step.kind = "\(step.title.stage) \(step.title.verb)"
+            return step
+        }
+        return counterparts(of: new.map(record), in: old.map(record))
+    }
     /// Returns the index of the old step for each new step, or nil for an added step.
     ///
     /// No old step is used twice.

@@ -70,14 +70,6 @@ package struct StepRecord: Sendable, Hashable {
     var facts: [Fact] = []
     var inputs: [Input] = []
 
-    /// Returns a step's name without its number, which changes when other steps are added.
-    package static func unnumbered(_ name: String) -> String {
-        var step: StepRecord = StepRecord()
-        step.name = name
-        // The name of a base image's step has its digest.
-        return "\(step.title.stage) " + (step.title.text.hasPrefix("FROM ") ? "FROM" : step.title.text)
-    }
-
     /// The parts of a name such as `[linux/arm64 build 2/5] RUN make`: `linux/arm64 build`, `RUN` and `RUN make`.
     var title: (stage: String, verb: String, text: String) {
         guard name.hasPrefix("["), let end = name.firstIndex(of: "]") else { return ("", kind, name) }

@@ -70,7 +70,7 @@ struct ExplainCommand: AsyncParsableCommand {
         let table: String = TextTable.format(
             shown.map(\.header), response.vertices.map { vertex in shown.map { $0.cell(vertex) } },
             overflowing: notes.map { .below($0.header) } + [
-                .hidden("PULLED"), .hidden("ATTEMPTS"), .hidden("FILES"), .below("STEP"),
+                .hidden("PULLED"), .hidden("ATTEMPTS"), .hidden("FILES"), .below("CHANGE"),
             ],
             columns: columns)
         let previous: String = response.previous.isEmpty ? "" : ", sizes compared with \(response.previous)"

@@ -24,8 +24,7 @@ struct DiffCommand: AsyncParsableCommand {
     }
 
     private func answer() async throws -> Peerbuild_V1_DiffResponse {
-        let answer: Peerbuild_V1_DiffResponse? = try await flags.askCluster(about: [first, second]) {
-            builds, connection, options in
+        try await flags.answer(about: [first, second]) { builds, connection, options in
             let request: Peerbuild_V1_DiffRequest = .with {
                 $0.first = builds[0]
                 $0.second = builds[1]
@@ -33,15 +32,14 @@ struct DiffCommand: AsyncParsableCommand {
                 $0.path = path
             }
             return try await connection.builds.diff(request, options: options)
+        } compute: { images in
+            var response: Peerbuild_V1_DiffResponse = .init(
+                FileChanges(from: images[0].files, to: images[1].files, below: path))
+            response.first = first
+            response.second = second
+            response.setSettings(from: images[0].image, to: images[1].image)
+            return response
         }
-        if let answer { return answer }
-        let images: [(image: StoredImage, files: ImageFiles)] = try await flags.read([first, second])
-        var response: Peerbuild_V1_DiffResponse = .init(
-            FileChanges(from: images[0].files, to: images[1].files, below: path))
-        response.first = first
-        response.second = second
-        response.setSettings(from: images[0].image, to: images[1].image)
-        return response
     }
 
     static func text(_ response: Peerbuild_V1_DiffResponse) -> String {
@@ -56,7 +54,10 @@ struct DiffCommand: AsyncParsableCommand {
             if !setting.after.isEmpty { lines += ReportText.lines("+ " + setting.after, indent: 2) }
         }
         let rows: [[String]] = response.groups.map {
-            [ReportText.change($0.bytes), "\($0.files)", $0.change, $0.path, $0.step]
+            [
+                ReportText.change($0.bytes), "\($0.files)", $0.change, $0.path,
+                ScreenText.cut($0.step, to: Terminal.resultColumns - 10),
+            ]
         }
         if !rows.isEmpty {
             lines += [

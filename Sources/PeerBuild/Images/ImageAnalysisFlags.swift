@@ -22,27 +22,60 @@ struct ImageAnalysisFlags: ParsableArguments {
         if let platform, Platform(platform) == nil { throw ValidationError("--platform \(platform): no such platform") }
     }
 
-    /// Calls `ask` with the builds that made the images; nil if they must be downloaded.
-    func askCluster<Answer: Sendable>(
-        about names: [String], _ ask: @escaping @Sendable ([String], NodeConnection, CallOptions) async throws -> Answer
-    ) async throws -> Answer? {
+    /// Returns the answer of `ask` for the builds that made the images, or else that of `compute` for their files.
+    func answer<Answer: Sendable>(
+        about names: [String], ask: @escaping @Sendable ([String], NodeConnection, CallOptions) async throws -> Answer,
+        compute: ([(image: StoredImage, files: ImageFiles)]) -> Answer
+    ) async throws -> Answer {
         guard !names.contains("") else { throw CommandError(usage: "the name of an image is empty") }
-        guard !pull, !names.contains(where: Self.isLocal) else { return nil }
-        return try await node.withAnyNode { connection in
-            var builds: [String] = []
+        guard !pull, !names.allSatisfy(Self.isLocal) else { return compute(try await read(names)) }
+        let (answer, locations): (Answer?, [String]) = try await node.withAnyNode { connection in
+            var (builds, locations): ([String], [String]) = ([], [])
             for name in names {
-                if let build = try await Self.build(named: name, at: connection) { builds.append(build) }
-            }
-            guard builds.count == names.count else { return nil }
-            let areImages: Bool = zip(names, builds).allSatisfy { !$1.hasPrefix($0) && !$0.hasPrefix("sha256:") }
-            return try await connection.call("the comparison", timeout: .seconds(180)) { [builds] connection, options in
-                do { return try await ask(builds, connection, options) } catch let error as RPCError
-                    where error.code == .failedPrecondition && areImages
+                if !Self.isLocal(name), let build = try await Self.build(named: name, at: connection) {
+                    builds.append(build.ref)
+                    if let location = Self.location(of: build) { locations.append(location) }
+                } else if Self.isLocal(name)
+                    || name.contains(where: { "/:".contains($0) }) && !name.hasPrefix("sha256:")
                 {
-                    return nil
+                    locations.append(name)
+                } else {
+                    throw CommandError(
+                        "the history has no build or image \(Terminal.escaped(name)); see `peerbuild history ls`, or add the image's tag"
+                    )
+                }
+            }
+            let canDownload: Bool = locations.count == names.count
+            guard builds.count == names.count else {
+                guard canDownload else {
+                    throw CommandError(
+                        "the cluster has built only one of the images, and has not pushed it; push it, or name its archive"
+                    )
+                }
+                return (nil, locations)
+            }
+            return try await connection.call("the analysis", timeout: .seconds(180)) {
+                connection, options -> (Answer?, [String]) in
+                do { return (try await ask(builds, connection, options), []) } catch let error as RPCError
+                    where error.code == .failedPrecondition && canDownload
+                {
+                    return (nil, locations)
                 }
             }
         }
+        if let answer { return answer }
+        return compute(try await read(locations))
+    }
+
+    /// Returns the image that a build has pushed, by its digest, because the tag may be another image's by now.
+    private static func location(of build: HistoryCommand.Record) -> String? {
+        for (index, exporter) in build.exporters.enumerated() where exporter.attrs["push"] == "true" {
+            guard let name = exporter.attrs["name"]?.split(separator: ",").first,
+                let image = build.result.results[Int64(index)]
+            else { continue }
+            return "\(name)@\(image.digest)"
+        }
+        return nil
     }
 
     private static func isLocal(_ name: String) -> Bool {
@@ -50,22 +83,23 @@ struct ImageAnalysisFlags: ParsableArguments {
     }
 
     /// Returns the build with such a reference, or else the newest successful one with that digest or tag.
-    private static func build(named name: String, at connection: NodeConnection) async throws -> String? {
+    private static func build(named name: String, at connection: NodeConnection) async throws -> HistoryCommand.Record?
+    {
         guard name.allSatisfy({ $0.isASCII && ($0.isLetter || $0.isNumber || "-_./:@".contains($0)) }) else {
             return nil
         }
         let reference: String = try await HistoryCommand.reference(startingWith: name, at: connection)
         if let record = try await HistoryCommand.records(at: connection, reference: reference, limit: 1).first {
-            return record.ref
+            return record
         }
         let digest: Substring? = name.firstRange(of: "sha256:").map { name[$0.lowerBound...] }
         let tag: String = name.split(separator: "/").last?.contains(":") == true ? name : name + ":latest"
         let filter: String = "status==completed," + (digest.map { "digest==\($0)" } ?? "image==\(tag)")
-        return try await HistoryCommand.records(at: connection, filters: [filter], limit: 1).first?.ref
+        return try await HistoryCommand.records(at: connection, filters: [filter], limit: 1).first
     }
 
     /// Downloads and reads images; layers that they share are read once.
-    func read(_ names: [String]) async throws -> [(image: StoredImage, files: ImageFiles)] {
+    private func read(_ names: [String]) async throws -> [(image: StoredImage, files: ImageFiles)] {
         let scratch: ScratchDirectories = ScratchDirectories()
         let interrupts: Interrupts = Interrupts {
             scratch.remove()
@@ -78,13 +112,6 @@ struct ImageAnalysisFlags: ParsableArguments {
         let credentials: DockerConfig = try BuildRunner.credentials(ProcessInfo.processInfo.environment)
         var (images, known): ([(image: StoredImage, files: ImageFiles)], [Digest: LayerFiles]) = ([], [:])
         for name in names {
-            guard
-                Self.isLocal(name) || pull || name.contains(where: { "/:".contains($0) }) && !name.hasPrefix("sha256:")
-            else {
-                throw CommandError(
-                    "cannot compare \(Terminal.escaped(name)): the cluster has not built all the images, and this is no name in a "
-                        + "registry; see `peerbuild history ls`, or name each image with its tag")
-            }
             do {
                 let store: any ImageStore = try await ImageLocation.store(name, config: config, credentials, scratch)
                 let image: StoredImage = try await StoredImage(

@@ -21,18 +21,17 @@ struct WasteCommand: AsyncParsableCommand {
     }
 
     private func answer() async throws -> Peerbuild_V1_WasteResponse {
-        let answer: Peerbuild_V1_WasteResponse? = try await flags.askCluster(about: [image]) {
-            builds, connection, options in
+        try await flags.answer(about: [image]) { builds, connection, options in
             let request: Peerbuild_V1_WasteRequest = .with {
                 $0.ref = builds[0]
                 $0.platform = flags.platform ?? ""
             }
             return try await connection.builds.waste(request, options: options)
+        } compute: { images in
+            var response: Peerbuild_V1_WasteResponse = .init(ImageWaste(images[0].files))
+            response.ref = image
+            return response
         }
-        if let answer { return answer }
-        var response: Peerbuild_V1_WasteResponse = .init(ImageWaste(try await flags.read([image])[0].files))
-        response.ref = image
-        return response
     }
 
     static func text(_ response: Peerbuild_V1_WasteResponse) -> String {

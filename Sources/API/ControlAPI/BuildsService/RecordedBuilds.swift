@@ -70,15 +70,8 @@ extension Peerbuild_V1_ExplainResponse {
         return report
     }
 
-    /// The steps by a name that does not change with their numbers; steps with equal texts are counted.
-    var stepsByTitle: [String: Peerbuild_V1_VertexReport] {
-        var counts: [String: Int] = [:]
-        var steps: [String: Peerbuild_V1_VertexReport] = [:]
-        for vertex in vertices {
-            let title: String = StepRecord.unnumbered(vertex.name)
-            counts[title, default: 0] += 1
-            steps["\(title) \(counts[title] ?? 0)"] = vertex
-        }
-        return steps
+    /// Returns the index of the same step in another build for each step; nil if that has none.
+    func counterparts(in other: Self) -> [Int?] {
+        StepMatching.counterparts(ofNames: vertices.map(\.name), in: other.vertices.map(\.name))
     }
 }

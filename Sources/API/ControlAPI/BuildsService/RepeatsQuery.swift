@@ -23,23 +23,27 @@ struct RepeatsQuery: Sendable {
         let reports: [Peerbuild_V1_ExplainResponse?] = await all.concurrentMap(limit: RecordedBuilds.readsMax) {
             await builds.report(of: $0)
         }
-        // Only the steps of a project's newest successful build count, so that an edited step starts afresh.
-        var current: [[String]: Set<String>] = [:]
-        var runs: [[String]: [Run]] = [:]
-        for (build, report) in zip(all, reports) {
-            guard let steps = report?.stepsByTitle else { continue }
-            if current[build.project] == nil, !build.record.hasError { current[build.project] = Set(steps.keys) }
-            for (title, step) in steps
-            where step.outcome == "executed" && !step.starts.isEmpty && current[build.project]?.contains(title) != false
-                && (text.isEmpty || step.name.lowercased().contains(text.lowercased()))
-            {
-                runs[build.project + [title], default: []].append((build, step))
-            }
+        let read: [(build: RecordedBuilds.Build, report: Peerbuild_V1_ExplainResponse)] = zip(all, reports).compactMap {
+            build, report in report.map { (build, $0) }
         }
-        let costliest: [[Run]] = runs.values.filter { $0.count > 1 }.sorted { Self.seconds($0) > Self.seconds($1) }
+        var runs: [[Run]] = []
+        for project in Dictionary(grouping: read, by: \.build.project).values {
+            // Only the steps that the project still has count.
+            let current: Peerbuild_V1_ExplainResponse = (project.first { !$0.build.record.hasError } ?? project[0])
+                .report
+            var steps: [Int: [Run]] = [:]
+            for (build, report) in project {
+                for (step, index) in zip(report.vertices, report.counterparts(in: current))
+                where step.outcome == "executed" && !step.starts.isEmpty {
+                    if let index { steps[index, default: []].append((build, step)) }
+                }
+            }
+            runs += steps.values.filter { text.isEmpty || $0[0].step.name.lowercased().contains(text.lowercased()) }
+        }
+        let costliest: [[Run]] = runs.filter { $0.count > 1 }.sorted { Self.seconds($0) > Self.seconds($1) }
         var response: Peerbuild_V1_RepeatsResponse = Peerbuild_V1_RepeatsResponse()
         response.steps = await Array(costliest.prefix(Self.stepsMax)).concurrentMap { await describe($0) }
-        response.builds = UInt32(clamping: reports.count { $0 != nil })
+        response.builds = UInt32(clamping: read.count)
         response.periodSeconds = all.last.map { Double(UnixTime.now() - $0.entry.created) / 1e9 } ?? 0
         if response.builds < all.count {
             response.notes.append(

@@ -17,9 +17,10 @@ struct StepSizes: Sendable {
     func add(to report: inout Peerbuild_V1_ExplainResponse) async {
         guard report.vertices.contains(where: { !$0.layers.isEmpty }) else { return }
         let previous: Peerbuild_V1_ExplainResponse? = await previous(of: report.ref)
-        let before: [String: Peerbuild_V1_VertexReport] = previous?.stepsByTitle ?? [:]
         var earlier: [String: [Peerbuild_V1_RecordedLayer]] = [:]
-        for (title, step) in report.stepsByTitle { earlier[step.digest] = before[title]?.layers }
+        for (step, index) in zip(report.vertices, previous.map { report.counterparts(in: $0) } ?? []) {
+            earlier[step.digest] = index.flatMap { previous?.vertices[$0].layers }
+        }
         var seen: Set<Data> = []
         let layers: [Peerbuild_V1_RecordedLayer] = (report.vertices.flatMap(\.layers) + earlier.values.joined())
             .filter { seen.insert($0.id).inserted }
