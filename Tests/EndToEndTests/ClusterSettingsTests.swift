@@ -1,4 +1,5 @@
 internal import Foundation
+internal import Glibc
 internal import RegistryFixtures
 internal import RemoteCache
 internal import StepFixtures
@@ -155,16 +156,16 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a node that has restarted refuses builds while its live peers do not answer`() async throws {
+        @Test func `a node that was paused refuses builds while its live peers do not answer`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, namespaces: true)
                 let (network, c) = (try #require(cluster.network), try cluster["c"])
-                try await c.crash()
                 try await network.cut(["a", "b"], from: ["c"], onlyTCP: true)
-                try await c.start()
-                for peer in ["a", "b"] { try await c.waitForMember(peer, "alive", within: 60) }
                 let context = try workspace.context("FROM base")
-                let refused = try await c.build(context, base: cluster.base)
+                c.send(SIGSTOP)
+                let build = try c.startBuild(context, base: cluster.base)
+                try await c.freeze(for: .seconds(2))
+                let refused = try await build.end(within: 90)
                 #expect(refused.errors.contains("too few nodes answer to know the cluster's settings"), "\(refused)")
                 try await network.heal()
                 try await c.mustBuild(context, base: cluster.base)

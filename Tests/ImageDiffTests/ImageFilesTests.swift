@@ -18,16 +18,19 @@ import Transfer
             entries: entries + parents.map { LayerEntry(path: $0, mode: 0o755, kind: .directory(isOpaque: false)) })
     }
 
-    private static func randomEntries(in directory: String, depth: Int, _ random: inout SplitMix64) -> [LayerEntry] {
+    private static func randomEntries(
+        in directory: String, depth: Int, deletes: Bool = true, _ random: inout SplitMix64
+    ) -> [LayerEntry] {
         ["a", "a.b", "b"].flatMap { name -> [LayerEntry] in
             let path = directory + name
             switch random.next() % 8 {
-            case 0: return [.whiteout(Array(path.utf8))]
+            case 0 where deletes: return [.whiteout(Array(path.utf8))]
             case 1...3: return [file(path, Int(random.next() % 4) * 100 + 1, variant: Int(random.next() % 2))]
             case 4...6 where depth > 0:
+                let isOpaque = deletes && random.next() % 5 == 0
                 let own = LayerEntry(
-                    path: Array(path.utf8), mode: 0o755, kind: .directory(isOpaque: random.next() % 5 == 0))
-                return [own] + randomEntries(in: path + "/", depth: depth - 1, &random)
+                    path: Array(path.utf8), mode: 0o755, kind: .directory(isOpaque: isOpaque))
+                return [own] + randomEntries(in: path + "/", depth: depth - 1, deletes: deletes && !isOpaque, &random)
             default: return []
             }
         }
