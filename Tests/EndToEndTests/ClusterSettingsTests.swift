@@ -1,5 +1,4 @@
 internal import Foundation
-internal import Glibc
 internal import RegistryFixtures
 internal import RemoteCache
 internal import StepFixtures
@@ -153,22 +152,6 @@ extension EndToEnd {
                     }
                 }
                 #expect(try await cluster["a"].settings() == cluster["b"].settings())
-            }
-        }
-
-        @Test func `a node that was paused refuses builds while its live peers do not answer`() async throws {
-            try await withWorkspace { workspace in
-                let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, namespaces: true)
-                let (network, c) = (try #require(cluster.network), try cluster["c"])
-                try await network.cut(["a", "b"], from: ["c"], onlyTCP: true)
-                let context = try workspace.context("FROM base")
-                c.send(SIGSTOP)
-                let build = try c.startBuild(context, base: cluster.base)
-                try await c.freeze(for: .seconds(2))
-                let refused = try await build.end(within: 90)
-                #expect(refused.errors.contains("too few nodes answer to know the cluster's settings"), "\(refused)")
-                try await network.heal()
-                try await c.mustBuild(context, base: cluster.base)
             }
         }
 

@@ -116,6 +116,25 @@ import Wire
         }
     }
 
+    @Test func `a node that was paused refuses builds until its witnesses answer`() async throws {
+        try await TestCluster.with(3) { cluster in
+            let paused = cluster.nodes[0]
+            for node in cluster.nodes[1...] { await Self.refuseMaps(at: node) }
+            try await paused.whileFrozen { try await Task.sleep(for: .seconds(2)) }
+            try await TestCluster.wait("the node knows of its pause and its peers") {
+                await paused.cluster.hasJustResumed() && paused.cluster.livePeers.count == 2
+            }
+            let error = await #expect(throws: BuildError.self) {
+                try await paused.builds.beginBuild(BuildRequest(reference: "early", session: cluster.session("early")))
+            }
+            #expect(String(describing: error).contains("too few nodes answer to know the cluster's settings"))
+            for node in cluster.nodes[1...] {
+                await node.interceptPeerCalls { [server = node.server] in await server.serve($0, from: $1, $2) }
+            }
+            #expect(await paused.settingsGate.refusalOfBuild() == nil)
+        }
+    }
+
     @Test func `an executor that has missed a revocation does not serve the revoked result`() async throws {
         try await TestCluster.with(3) { cluster in
             let old = try await Self.buildAtUnreachedNode(of: cluster)

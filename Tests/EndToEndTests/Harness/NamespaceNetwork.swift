@@ -76,16 +76,15 @@ struct NamespaceNetwork: Sendable {
 
     private static let cutTable = "peerbuild_cut"
 
-    /// Drops all packets between the two groups, in both directions, until `heal`; with `onlyTCP`, gossip continues.
-    func cut(_ left: [String], from right: [String], onlyTCP: Bool = false) async throws {
-        let match = onlyTCP ? "meta l4proto tcp" : ""
+    /// Drops all packets between the two groups, in both directions, until `heal`.
+    func cut(_ left: [String], from right: [String]) async throws {
         for (group, others) in [(left, right), (right, left)] {
             let addresses = try others.map { try address(of: $0) }.joined(separator: ", ")
             let rules = try workspace.write(
                 """
                 table inet \(Self.cutTable) {
-                    chain sent { type filter hook output priority 0; ip daddr { \(addresses) } \(match) drop; }
-                    chain received { type filter hook input priority 0; ip saddr { \(addresses) } \(match) drop; }
+                    chain sent { type filter hook output priority 0; ip daddr { \(addresses) } drop; }
+                    chain received { type filter hook input priority 0; ip saddr { \(addresses) } drop; }
                 }
                 """, to: "cut-\(group[0])")
             for name in group {
