@@ -81,6 +81,11 @@ extension EndToEnd {
                 try await a.mustBuild(
                     context, base: cluster.base, ["--build-arg", "SIZE=1", "--build-arg", "SOURCE_DATE_EPOCH=5"])
                 #expect(try await output("why", "urandom").contains("SOURCE_DATE_EPOCH"))
+                let stages = "FROM scratch AS first\nCOPY d /d\nFROM scratch\nCOPY --from=first /d /d"
+                try await a.mustBuild(
+                    try workspace.context(stages, ["d/a": "same", "d/b": "same"]), base: cluster.base,
+                    ["--push", "-t", name + ":3"])
+                #expect(try await output("waste", name + ":3").contains(/d\/a, written by .*--from=first/))
                 #expect(try await b.command(["waste", "nothing"]).errors.contains("peerbuild history ls"))
             }
         }
@@ -101,7 +106,7 @@ extension EndToEnd {
                     let listed = try await a.command(["history", "ls"]).output.split(separator: "\n").dropFirst()
                     reference = String(listed.first?.prefix { $0 != " " } ?? "none")
                     explained = try await a.command(["explain", reference]).output
-                    return explained.contains(/sleep; 0\.0 CPUs, .* ago: begun-2/)
+                    return explained.contains(/state: (sh, )?sleep; 0\.0 CPUs, .* ago: begun-2/)
                 }
                 #expect(!explained.contains("sleep 601"))
                 #expect(try await a.command(["cancel", reference]).status == 0)

@@ -51,7 +51,7 @@ struct ExplainCommand: AsyncParsableCommand {
         if isVerbose { all += [("PULLED", { ReportText.size($0.bytesPulled) }), ("ATTEMPTS", { "\($0.attempts)" })] }
         all.append(("STEP", { ScreenText.cut($0.name, to: columns) }))
         var notes: [Column] = [
-            ("NOW", { $0.hasRunning ? state($0.running) : "" }),
+            ("STATE", { $0.hasRunning ? state($0.running) : "" }),
             (
                 "STARTS",
                 { $0.starts.count > 1 ? $0.starts.map { "\($0.node) (\($0.cause))" }.joined(separator: ", ") : "" }

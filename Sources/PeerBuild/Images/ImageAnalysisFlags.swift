@@ -38,6 +38,11 @@ struct ImageAnalysisFlags: ParsableArguments {
                 } else if Self.isLocal(name)
                     || name.contains(where: { "/:".contains($0) }) && !name.hasPrefix("sha256:")
                 {
+                    if !Self.isLocal(name) {
+                        Terminal.printError(
+                            "peerbuild: the history has no build of \(Terminal.escaped(name)); reading it from its registry"
+                        )
+                    }
                     locations.append(name)
                 } else {
                     throw CommandError(

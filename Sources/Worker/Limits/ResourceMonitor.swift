@@ -139,7 +139,7 @@ final class ResourceMonitor {
         let before: (elapsed: Duration, cpuTime: Duration) = exchange(&lastSample, with: (elapsed, cpuTime))
         guard let report = subject.reportSample else { return }
         var programs: [String] = []
-        for process in subject.cgroup.processes.sorted().suffix(Self.sampledProcessesMax) {
+        for process in subject.cgroup.processes.sorted().suffix(Self.sampledProcessesMax) where process != runtime {
             guard let line = FileDescriptor.text(at: "/proc/\(process)/comm") else { continue }
             let name: String = String(line.dropLast())
             if !programs.contains(name) { programs.append(name) }

@@ -118,7 +118,8 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         let viewer = try context.viewer
         let history = VisibleHistory(history, to: viewer)
         let client: ClientIdentity = try context.client
-        let author: String = client == .unauthenticatedAdmin ? context.callerName : client.name
+        let author: String =
+            client == .unauthenticatedAdmin ? String(context.callerName.prefix { $0 != "," }) : client.name
         let reason: String = "the build was cancelled with `peerbuild cancel` by " + ClientIdentity.escaped(author)
         // Recorded first, because the call takes effect even if its client does not wait for the result.
         try authorizer.audit(

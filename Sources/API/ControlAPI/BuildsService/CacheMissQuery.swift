@@ -203,7 +203,7 @@ struct CacheMissQuery: Sendable {
         else {
             throw BuildError(
                 "no live node has a record of build \(reference.prefix(100)); "
-                    + "`buildx history ls` lists builds, and the default is the last one")
+                    + "`peerbuild history ls` lists builds, and the default is the last one")
         }
         guard entry.completed != nil else {
             throw BuildError("build \(reference) is still running; try again when it has finished")

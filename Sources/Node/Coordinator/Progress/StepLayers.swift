@@ -16,6 +16,8 @@ struct StepLayers: Sendable {
     private typealias Tree = (layers: ArraySlice<LayerDescriptor>, holders: [Holder])
 
     private(set) var byVertex: [Digest: [BuildReport.Layer]] = [:]
+    private var vertices: [Vertex] = []
+    private var results: [Digest: VertexResult] = [:]
     private var makers: [Place: Digest] = [:]
     /// For layers that a merge has moved.
     private var firstMakers: [Digest: Digest] = [:]
@@ -24,6 +26,8 @@ struct StepLayers: Sendable {
 
     /// `vertices` are in topological order.
     init(of vertices: [Vertex], results: [Digest: VertexResult]) {
+        self.vertices = vertices
+        self.results = results
         // The number of layers of the outputs that are built on no image.
         var counts: [Edge: Int] = [:]
         for vertex in vertices {
@@ -59,9 +63,18 @@ struct StepLayers: Sendable {
 
     /// Returns the layers of an image with the steps that have made them.
     func layers(of chain: LayerChain, holders: [Holder]) -> [BuildReport.Layer] {
-        chain.layers.enumerated().map { index, layer in
+        // Steps of other stages may have made equal layers, so only those below the image's last step count.
+        let top: Vertex? = vertices.last { vertex in
+            results[vertex.digest]?.outputs.contains {
+                $0?.layers.lazy.map(\.id).elementsEqual(chain.layers.lazy.map(\.id)) == true
+            } == true
+        }
+        let own: StepLayers =
+            top.map { top in StepLayers(of: vertices, results: results.filter { $0.key == top.digest }) } ?? self
+        return chain.layers.enumerated().map { index, layer in
             BuildReport.Layer(
-                layer, holders: holders, vertex: makers[Place(index: index, layer: layer.id)] ?? firstMakers[layer.id])
+                layer, holders: holders,
+                vertex: own.makers[Place(index: index, layer: layer.id)] ?? own.firstMakers[layer.id])
         }
     }
 
