@@ -29,20 +29,22 @@ extension EndToEnd {
                 let before = try await network.tcpBytes()
 
                 try await cluster["a"].mustBuild(context, base: cluster.base)
+                // `explain` reads the manifests of layers, so it comes after each measurement.
+                let moved = try await network.tcpBytes() - before
+                print("control bytes:", moved)
+                #expect(moved < Self.controlBytesMax)
                 let explanation = try await cluster["a"].explain()
                 #expect(explanation.executed.count == Self.steps)
                 #expect(Set((explanation.vertices ?? []).filter { $0.outcome == "executed" }.map(\.node)) == ["a"])
                 #expect(try await cluster.executions() == Self.steps)
                 #expect(try await cluster.layerBytesPulled() == 0)
-                let moved = try await network.tcpBytes() - before
-                #expect(moved < Self.controlBytesMax)
 
                 // Without an output, no layers have to be transferred to the second node.
                 try await cluster["b"].mustBuild(context, base: cluster.base)
+                #expect(try await network.tcpBytes() - before < 2 * Self.controlBytesMax)
                 #expect(try await cluster["b"].explain().executed == [])
                 #expect(try await cluster.executions() == Self.steps)
                 #expect(try await cluster.layerBytesPulled() == 0)
-                #expect(try await network.tcpBytes() - before < 2 * Self.controlBytesMax)
 
                 // An export transfers the layers once, and nothing else.
                 let image = workspace.path + "/image.tar"

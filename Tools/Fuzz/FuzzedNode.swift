@@ -190,7 +190,9 @@ final class FuzzedNode: Sendable {
             return try await node.builds.beginBuild(request)
         }
 
-        func manifest(of layer: Digest, from holders: [PeerID]) -> LayerManifest? { nil }
+        func manifest(of layer: Digest, from holders: [PeerID]) async -> LayerManifest? {
+            await node.builds.manifest(of: layer, from: holders)
+        }
         func revoke(_ selection: ResultSelection) -> (generation: Int64, failure: String?) { (0, nil) }
     }
 }
