@@ -31,7 +31,6 @@ extension EndToEnd {
                 try await cluster["a"].mustBuild(context, base: cluster.base)
                 // `explain` reads the manifests of layers, so it comes after each measurement.
                 let moved = try await network.tcpBytes() - before
-                print("control bytes:", moved)
                 #expect(moved < Self.controlBytesMax)
                 let explanation = try await cluster["a"].explain()
                 #expect(explanation.executed.count == Self.steps)
