@@ -122,7 +122,11 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a cut at any call gives the image of one attempt, although the tag and the branch move`()
+        /// The odd and the even cuts are separate cases, because all together come close to the time limit on a busy machine.
+        @Test(arguments: [1, 2])
+        func `a cut at any call gives the image of one attempt, although the tag and the branch move`(
+            first: Int
+        )
             async throws
         {
             let repository = try await ServedRepository.start()
@@ -151,7 +155,7 @@ extension EndToEnd {
                     try #require(try await Command(copy, files: path + "/skopeo").end().status == 0)
                 }
                 var seen: [String] = []
-                for cut in 1... {
+                for cut in stride(from: first, to: .max, by: 2) {
                     try await move(to: "old")
                     let socket = workspace.path + "/cut\(cut).sock"
                     let other = try sandbox.cluster["b"].address
