@@ -39,6 +39,8 @@ struct ImageQuery: Sendable {
                 Self.note(skipping: skipped) + ", so a file that replaces one of them counts as added")
         }
         guard let old = await stored(first), let new = await stored(second) else {
+            // Only the configurations show that layers without an ID are equal.
+            guard !first.layers.prefix(skipped).contains(where: \.id.isEmpty) else { throw Self.lacking(first, at: 0) }
             response.notes.append("no live node has the configurations of both images")
             return response
         }
@@ -117,7 +119,9 @@ struct ImageQuery: Sendable {
     }
 
     private func stored(_ image: Image) async -> StoredImage? {
-        guard let root = Digest(image.build.record.result.resultDeprecated.digest) else { return nil }
+        guard let first = image.build.record.result.results.min(by: { $0.key < $1.key }),
+            let root = Digest(first.value.digest)
+        else { return nil }
         let store: RecordedDocuments = RecordedDocuments(
             root: root, blobs: image.build.entry.blobs, history: builds.history)
         return try? await StoredImage(in: store, platform: Platform(image.platform), readsProvenance: false)
