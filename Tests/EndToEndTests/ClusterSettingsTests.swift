@@ -198,6 +198,16 @@ extension EndToEnd {
                 for object in try await bucket.objects() {
                     #expect(try await !bucket.read(object).contains(Array("private-mirror".utf8)))
                 }
+
+                try await again.crash()
+                for object in try await bucket.objects() where object.name.hasPrefix("settings/") {
+                    try await bucket.write(bucket.read(object).dropLast(), to: object.name)
+                }
+                let last = try await start("last", keyFile: workspace.path + "/new-key")
+                #expect(try await last.command(build).errors.contains("does not know the cluster's settings"))
+                #expect(try await last.apply(text, in: workspace).status == 0)
+                try await last.crash()
+                #expect(try await start("healed", keyFile: workspace.path + "/new-key").settings() == text)
             }
         }
     }

@@ -8,11 +8,11 @@ extension BucketClient {
     /// Twenty versions of the largest size.
     private static let settingsBytesMax: Int = 6 << 20
 
-    /// Returns nil if there is no intact copy for this key and cluster name.
+    /// Returns the copy for this key and cluster name: empty if there is none, and nil if it is damaged.
     package func readSettings(of cluster: String, key: ClusterKey) async throws -> [UInt8]? {
         let (name, cipher): (String, FrameCipher) = try Self.settingsObject(of: cluster, key: key)
-        guard let bytes = try await objects.list(name).first(where: \.name.isEmpty)?.bytes,
-            bytes <= Self.settingsBytesMax, let sealed = try await objects.read(name, 0..<bytes)
+        guard let bytes = try await objects.list(name).first(where: \.name.isEmpty)?.bytes else { return [] }
+        guard (1...Self.settingsBytesMax).contains(Int(bytes)), let sealed = try await objects.read(name, 0..<bytes)
         else { return nil }
         return try? cipher.open(sealed[...], bytesMax: Self.settingsBytesMax)
     }

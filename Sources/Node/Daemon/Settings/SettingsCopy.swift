@@ -3,6 +3,7 @@ internal import Cluster
 internal import ClusterKeys
 internal import ClusterModel
 internal import ClusterSettings
+internal import Interfaces
 internal import OCI
 internal import Sodium
 internal import Synchronization
@@ -68,7 +69,12 @@ final class SettingsCopy: NodeComponent {
     /// Returns the current version after the merge.
     private func merge(under key: ClusterKey) async throws -> Digest? {
         let name: String = service.live.local.configuration.cluster.name
-        var reader: ByteReader = ByteReader(try await bucket.readSettings(of: name, key: key) ?? [])
+        let copy: [UInt8]? = try await bucket.readSettings(of: name, key: key)
+        // A node that has settings replaces a damaged copy; any other must not conclude that there are none.
+        guard copy != nil || service.history.current != nil else {
+            throw BuildError("the copy of the settings in the bucket is damaged")
+        }
+        var reader: ByteReader = ByteReader(copy ?? [])
         var stored: [SettingsVersion] = []
         while reader.remaining > 0 {
             stored.append(try SettingsVersion(decoding: reader.readBlock("version", limit: reader.remaining)))

@@ -26,8 +26,8 @@ final class SettingsGate: Sendable {
     /// Only the bucket knows whether a pool that has lost its disks had settings.
     private var missingCopy: String? {
         guard copy != nil, service.live.version == nil, service.copyRead.table.entries.isEmpty else { return nil }
-        return "node \(name) cannot read its cache bucket and has found no member that could, so it does not know the "
-            + "cluster's settings; on the node's machine, check the bucket with `peerbuild doctor`, apply the "
+        return "node \(name) does not know the cluster's settings: no member has them, and its cache bucket cannot be "
+            + "read or has a damaged copy; on the node's machine, check the bucket with `peerbuild doctor`, apply the "
             + "settings with `peerbuild config apply`, or start the node without the bucket"
     }
 
