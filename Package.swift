@@ -264,8 +264,8 @@ let package = Package(
         target(
             "History", in: "Sources/Services",
             [
-                "Admission", "Authorization", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "Files",
-                "Gossip", "Interfaces", "OCI", "Tasks", logging, protobuf,
+                "Admission", "Authorization", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "ContentStore",
+                "Files", "Gossip", "Interfaces", "OCI", "Tasks", logging, protobuf,
             ]),
         target(
             "Login", in: "Sources/Services",
@@ -450,7 +450,7 @@ let package = Package(
                 "RegistryFixtures", "RemoteCache", "SavedImages", "Scheduler", "Snapshots", "Sodium", "Solver",
                 "SourcePolicies", "StepFixtures", "Tasks", "Transfer", "Wire", "Worker", logging, protobuf,
             ]),
-        tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
+        tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI", "SeedFixtures"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
         tests(
             "EndToEndTests",

@@ -36,7 +36,8 @@ struct AccessRuleTests {
         }
         let scoped: Set = [
             "/metrics", "/live/events", "/live/builds", "/live/build", "/live/why", "/live/explain", "/live/log",
-            "/live/images",
+            "/live/images", "/live/details", "/live/diff", "/live/waste", "/live/repeats", "/live/project",
+            "/live/usage", "/live/search",
         ]
         let unscoped: Set = ["/api/v1/load"]
         #expect(AccessRules.dashboardPaths.union(AccessRules.metricsPaths) == scoped.union(unscoped))

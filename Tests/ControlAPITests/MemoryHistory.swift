@@ -45,6 +45,12 @@ final class MemoryHistory: BuildHistory {
     }
     func finish(_ entry: HistoryEntry) { put(entry) }
 
+    func measurements(
+        of project: BuildProject?, since: Int64, for viewer: BuildViewer
+    ) -> [BuildProject: [BuildMeasurements]] { [:] }
+
+    func builds(_ selection: SummarizedBuild.Selection, for viewer: BuildViewer) -> [SummarizedBuild] { [] }
+
     func finishReplicated(_ entry: HistoryEntry) { put(entry) }
 
     func outlines(noOlderThan age: Duration) -> [HistoryEntry] {

@@ -36,6 +36,8 @@ final class RecordingBackend: BuildBackend {
 
     func revoke(_ selection: ResultSelection) -> (generation: Int64, failure: String?) { (1, nil) }
 
+    func isPublic(_ image: Reference, in scope: CacheScope) -> Bool { false }
+
     init(_ behaviour: Behaviour = Behaviour()) { self.behaviour = behaviour }
 
     var builds: [RecordingBuild] { state.withLock { $0 } }

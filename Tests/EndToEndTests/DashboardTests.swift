@@ -57,6 +57,23 @@ extension EndToEnd {
             }
         }
 
+        @Test func `the pages of a build, a project and the usage lead to a cause, and show no other team`()
+            async throws
+        {
+            try await withWorkspace { workspace in
+                _ = try await BaseImage.make(in: workspace)
+                let command = [try TestNode.binary(), "cert", "init", "127.0.0.1", "--ca-dir", workspace.path + "/ca"]
+                let tls = try await workspace.check(command).split(whereSeparator: \.isWhitespace).map(String.init)
+                let flags = tls + ["--network-mode", "none"]
+                try await Self.run(
+                    "follow_jump.py",
+                    on: [
+                        "a": flags + ["--addr", "tcp://0.0.0.0:1234", "--http", "0.0.0.0:7980"],
+                        "b": flags + ["--http", "0.0.0.0:7981"],
+                    ], in: workspace)
+            }
+        }
+
         @Test(.enabled(if: buildx != nil, "PEERBUILD_TEST_BUILDX names no docker-buildx"))
         func `buildx, the commands and the dashboard agree on names, steps and sizes`() async throws {
             try await withWorkspace { workspace in

@@ -90,6 +90,82 @@ extension EndToEnd {
             }
         }
 
+        @Test(.enabled(if: DockerRegistry.canAuthenticate))
+        func `the files of a private base image are named only to a client with its login`() async throws {
+            let registry = try await DockerRegistry.start(user: "ci", password: "marker")
+            defer { registry.stop() }
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a"], in: workspace)
+                let a = try cluster["a"]
+                try workspace.write(
+                    #"{"auths":{"\#(registry.host)":{"username":"ci","password":"marker"}}}"#, to: "login/config.json")
+                func run(_ arguments: String..., login: Bool = true) async throws -> Command.Result {
+                    try await workspace.run(
+                        [try TestNode.binary()] + arguments + ["--addr", a.address],
+                        environment: ["DOCKER_CONFIG": workspace.path + (login ? "/login" : "/none")])
+                }
+                let (base, app) = (registry.host + "/private:1", registry.host + "/app:1")
+                let text = String(repeating: "x", count: 5_000)
+                // The base comes from its registry, with files that no step of the second build has written.
+                let own = try workspace.context(
+                    "FROM scratch\nCOPY unannounced* /", ["unannounced1": text, "unannounced2": text])
+                #expect(try await run("build", own, "--push", "-t", base).status == 0)
+                let copy =
+                    "FROM \(base) AS private\nFROM private\nCOPY --from=private /unannounced1 /one\nCOPY two three /"
+                let context = try workspace.context(copy, ["two": text + "y", "three": text + "y"])
+                #expect(try await run("build", context, "--push", "-t", app).status == 0)
+
+                let shown = try await run("waste", app, login: false)
+                #expect(shown.output.contains("/three") && shown.output.contains("they are private"), "\(shown)")
+                #expect(!shown.output.contains("unannounced2"), "\(shown)")
+                #expect(try await run("waste", app, "--pull").output.contains("unannounced2"))
+            }
+        }
+
+        @Test func `a tag and a digest name their build after its record has expired, until it is deleted`()
+            async throws
+        {
+            let registry = try await DockerRegistry.start()
+            defer { registry.stop() }
+            try await withWorkspace { workspace in
+                let limits = ["PEERBUILD_HISTORY_MAX_AGE": "1s", "PEERBUILD_HISTORY_MAX_ENTRIES": "1"]
+                let cluster = try await TestCluster.start(["a"], in: workspace, environment: limits)
+                let (a, name) = (try cluster["a"], registry.host + "/app")
+                func build(_ version: String) async throws {
+                    let context = try workspace.context("FROM scratch\nCOPY file /", ["file": version])
+                    try await a.mustBuild(context, base: cluster.base, ["--push", "-t", "\(name):\(version)"])
+                }
+                func listed(_ filter: String...) async throws -> [Substring] {
+                    try await a.command(["history", "ls"] + filter.flatMap { ["--filter", $0] }).output
+                        .split(separator: "\n").dropFirst().map { $0.prefix { $0 != " " } }
+                }
+                try await build("1")
+                let first = try #require(try await listed().first)
+                try await eventually("the first record has expired") {
+                    try await build("22")
+                    return try await !listed().contains(first)
+                }
+                try await a.stop()
+                try await a.start()
+                #expect(try await listed("image==\(name):1") == [first])
+                let inspected = try await a.command(["history", "inspect", String(first)]).output
+                let digest = try #require(inspected.firstMatch(of: /sha256:\w{12}/)).output
+                #expect(try await listed("digest==\(digest)") == [first])
+                #expect(try await a.command(["diff", name + ":1", name + ":22"]).output.contains("1 changed"))
+
+                guard let buildx = ProcessInfo.processInfo.environment["PEERBUILD_TEST_BUILDX"] else { return }
+                for command in [
+                    ["create", "--name", "a", "--driver", "remote", a.address],
+                    ["history", "rm", "--builder", "a", String(first)],
+                ] {
+                    let result = try await workspace.run(
+                        [buildx] + command, environment: ["DOCKER_CONFIG": workspace.path + "/docker"])
+                    #expect(result.status == 0, "\(result)")
+                }
+                #expect(try await listed("image==\(name):1").isEmpty)
+            }
+        }
+
         @Test func `a step that hangs on another node shows its programs without arguments, and who has cancelled it`()
             async throws
         {

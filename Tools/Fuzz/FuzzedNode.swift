@@ -190,6 +190,10 @@ final class FuzzedNode: Sendable {
             return try await node.builds.beginBuild(request)
         }
 
+        func isPublic(_ image: Reference, in scope: CacheScope) async -> Bool {
+            await node.builds.isPublic(image, in: scope)
+        }
+
         func manifest(of layer: Digest, from holders: [PeerID]) async -> LayerManifest? {
             await node.builds.manifest(of: layer, from: holders)
         }

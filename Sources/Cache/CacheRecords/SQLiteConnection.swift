@@ -3,7 +3,7 @@ internal import CSQLite
 /// A connection to a SQLite database.
 ///
 /// Only one thread may use it at a time.
-final class SQLiteConnection {
+package final class SQLiteConnection {
     private let database: OpaquePointer
     let path: String
     /// Prepared statements by their SQL text.
@@ -16,7 +16,7 @@ final class SQLiteConnection {
     private(set) var rowCount = 0
 
     /// A parameter or result value of a statement.
-    enum Value: Equatable {
+    package enum Value: Equatable {
         case integer(Int64)
         case real(Double)
         case text(String)
@@ -25,7 +25,7 @@ final class SQLiteConnection {
     }
 
     /// Opens or creates the database.
-    init(path: String) throws(RecordStoreError) {
+    package init(path: String) throws(RecordStoreError) {
         var handle: OpaquePointer?
         let flags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE | SQLITE_OPEN_NOMUTEX
         let status = sqlite3_open_v2(path, &handle, flags, nil)
@@ -54,20 +54,41 @@ final class SQLiteConnection {
 
     /// Runs one statement and collects its rows.
     @discardableResult
-    func run(_ sql: String, _ values: [Value] = []) throws(RecordStoreError) -> [[Value]] {
-        guard let statement = try statement(sql) else { return [] }
+    package func run(_ sql: String, _ values: [Value] = []) throws(RecordStoreError) -> [[Value]] {
+        var rows: [[Value]] = []
+        try scan(sql, values) { row in
+            rows.append((0..<sqlite3_column_count(row.statement)).map { column(row.statement, $0) })
+            return true
+        }
+        return rows
+    }
+
+    /// The current row of a running statement.
+    package struct Row {
+        fileprivate let statement: OpaquePointer
+
+        package subscript(column: Int32) -> Int64 { sqlite3_column_int64(statement, column) }
+
+        package func blob(_ column: Int32) -> [UInt8] {
+            let start: UnsafeRawPointer? = sqlite3_column_blob(statement, column)
+            return [UInt8](UnsafeRawBufferPointer(start: start, count: Int(sqlite3_column_bytes(statement, column))))
+        }
+    }
+
+    /// Runs one statement and passes its rows to `take`, until that returns false.
+    package func scan(_ sql: String, _ values: [Value] = [], _ take: (Row) -> Bool) throws(RecordStoreError) {
+        guard let statement = try statement(sql) else { return }
         defer {
             sqlite3_reset(statement)
             sqlite3_clear_bindings(statement)
         }
         for (index, value) in values.enumerated() { try check(bind(value, Int32(index + 1), statement), sql) }
-        var rows: [[Value]] = []
         while true {
             let status = sqlite3_step(statement)
-            if status == SQLITE_DONE { return rows }
+            if status == SQLITE_DONE { return }
             guard status == SQLITE_ROW else { throw failure(status, sql) }
             rowCount += 1
-            rows.append((0..<sqlite3_column_count(statement)).map { column(statement, $0) })
+            guard take(Row(statement: statement)) else { return }
         }
     }
 
@@ -75,7 +96,7 @@ final class SQLiteConnection {
     var changes: Int { Int(sqlite3_changes(database)) }
 
     /// Runs `body` in a transaction, which is rolled back if it throws.
-    func transaction(_ body: () throws(RecordStoreError) -> Void) throws(RecordStoreError) {
+    package func transaction(_ body: () throws(RecordStoreError) -> Void) throws(RecordStoreError) {
         try run("BEGIN IMMEDIATE")
         do {
             try body()
@@ -116,8 +137,7 @@ final class SQLiteConnection {
         case SQLITE_TEXT:
             let bytes = UnsafeBufferPointer(start: sqlite3_column_text(statement, index), count: count)
             return .text(String(decoding: bytes, as: UTF8.self))
-        case SQLITE_BLOB:
-            return .blob([UInt8](UnsafeRawBufferPointer(start: sqlite3_column_blob(statement, index), count: count)))
+        case SQLITE_BLOB: return .blob(Row(statement: statement).blob(index))
         default: return .null
         }
     }

@@ -74,6 +74,7 @@ package enum AccessRules {
     /// The paths with the dashboard's data, whose clients may have a dashboard token instead of a certificate.
     package static let dashboardPaths: Set<String> = [
         "/live/events", "/live/builds", "/live/build", "/live/why", "/live/explain", "/live/log", "/live/images",
+        "/live/details", "/live/diff", "/live/waste", "/live/repeats", "/live/project", "/live/usage", "/live/search",
     ]
     /// The extensions of the dashboard's static files, which need no role: they have no data, and send the token.
     private static let assetExtensions = [".html", ".css", ".js", ".svg"]

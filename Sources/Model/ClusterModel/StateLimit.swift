@@ -9,6 +9,7 @@ package enum StateLimit: String, Sendable, CaseIterable {
     case stepProfiles = "step-profiles"
     case cacheMountHolders = "cache-mount-holders"
     case buildRecords = "build-records"
+    case buildSummaries = "build-summaries"
     case revokedIdentities = "revoked-identities"
     case signIns = "sign-ins"
     case joinTokens = "join-tokens"
@@ -25,6 +26,7 @@ package enum StateLimit: String, Sendable, CaseIterable {
         case .stepProfiles: 20_000
         case .cacheMountHolders: 8_192
         case .buildRecords: 5_000
+        case .buildSummaries: 200_000
         case .revokedIdentities: 1_200
         case .signIns: 20_000
         case .joinTokens, .removedNodes: 2_000
@@ -42,6 +44,7 @@ package enum StateLimit: String, Sendable, CaseIterable {
         case .stepProfiles: "the estimates of the least recently run steps are forgotten"
         case .cacheMountHolders: "the least recently written cache mounts are no longer found on other nodes"
         case .buildRecords: "the oldest build records are deleted before their time"
+        case .buildSummaries: "the teams with the most builds lose summaries before they are 90 days old"
         case .revokedIdentities: "`peerbuild cert revoke` refuses further names; replace the CA"
         case .signIns: "further sign-ins are refused; lower login.session-ttl"
         case .joinTokens: "`peerbuild token create` refuses further tokens; use a reusable one, or a shorter --ttl"

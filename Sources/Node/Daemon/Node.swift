@@ -193,6 +193,7 @@ package final class Node: Sendable {
             BackgroundTask { await own.scheduler.persistProfiles(in: stores.root, logger: logger) },
             own.solver,
             own.history,
+            own.history.summaries,
             DiskLoanRecall(disk: disk, history: own.history, logger: logger),
             dashboard,
             doctor,

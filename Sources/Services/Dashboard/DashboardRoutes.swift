@@ -59,10 +59,11 @@ package struct DashboardRoutes: Sendable {
             return await records.timeline(of: build).map { Self.lines(.bytes($0)) }
                 ?? .text("no live node has a record of this build", status: 404)
         case "/live/images": return Self.lines(.bytes(await savedImages()))
-        case "/live/why": return await Self.json { try await records.why(of: build, step: step) }
-        case "/live/explain": return await Self.json { try await records.explain(build) }
-        case "/live/log" where !step.isEmpty: return Self.lines(.stream { try await log(build, step, to: $0) })
-        default: return nil
+        case "/live/log": return Self.lines(.stream { try await log(build, step, to: $0) })
+        default:
+            do {
+                return try await records.answer(at: request.path, query: request.query).map { Self.lines(.bytes($0)) }
+            } catch { return .text("\(error)", status: 404) }
         }
     }
 
@@ -88,10 +89,6 @@ package struct DashboardRoutes: Sendable {
         answer.add("bytes", number: sizes.values.reduce(0, +))
         answer.add("newest", objects: newest)
         return answer.object
-    }
-
-    private static func json(_ query: () async throws -> [UInt8]) async -> HTTPServerResponse {
-        do { return lines(.bytes(try await query())) } catch { return .text("\(error)", status: 404) }
     }
 
     private static func lines(_ body: HTTPServerResponse.Body) -> HTTPServerResponse {

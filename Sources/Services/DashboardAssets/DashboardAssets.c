@@ -43,6 +43,21 @@ static const unsigned char account_js[] = {
 static const unsigned char statistics_js[] = {
 #embed "site/statistics.js"
 };
+static const unsigned char answers_js[] = {
+#embed "site/answers.js"
+};
+static const unsigned char chart_js[] = {
+#embed "site/chart.js"
+};
+static const unsigned char log_js[] = {
+#embed "site/log.js"
+};
+static const unsigned char project_js[] = {
+#embed "site/project.js"
+};
+static const unsigned char usage_js[] = {
+#embed "site/usage.js"
+};
 
 static const struct {
     const char *name;
@@ -62,6 +77,11 @@ static const struct {
     {"step.js", step_js, sizeof step_js},
     {"account.js", account_js, sizeof account_js},
     {"statistics.js", statistics_js, sizeof statistics_js},
+    {"answers.js", answers_js, sizeof answers_js},
+    {"chart.js", chart_js, sizeof chart_js},
+    {"log.js", log_js, sizeof log_js},
+    {"project.js", project_js, sizeof project_js},
+    {"usage.js", usage_js, sizeof usage_js},
 };
 
 const unsigned char *peerbuild_dashboard_file(const char *name, size_t *count) {

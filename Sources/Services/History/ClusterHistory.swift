@@ -38,6 +38,7 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
     let own: LocalCoordinator
     /// Nil without a cache bucket.
     package let archive: BucketHistory?
+    package let summaries: SummaryReplication
     private let server: HistoryServer
     private let list: ClusterSummaries
     private let replicaChecks = Mutex(ReplicaCheckSchedule())
@@ -55,6 +56,7 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
         self.store = store
         self.own = own
         peers = HistoryClient(dialer: dialer)
+        summaries = SummaryReplication(of: store, dialer: dialer, logger: logger)
         server = HistoryServer(store: store, own: own)
         list = ClusterSummaries(store: store, peers: peers, jobs: jobs)
         self.readDocument = readDocument
@@ -277,8 +279,11 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
 
     package func delete(_ reference: String, in scope: CacheScope = .root) async throws -> Bool {
         let stored = await archive?.entries(of: [reference]).first.flatMap { scope.contains($0.scope) ? $0 : nil }
-        let now = max(UnixTime.now(), (stored?.created ?? 0) &+ 1)
-        let isKnownHere = try store.delete(reference, in: scope, at: now) || stored != nil
+        // A node that cannot read its summaries still deletes the record, and the summary follows.
+        let summary: SummarizedBuild? =
+            try? await summaries.using { try $0.builds(.reference(reference), for: BuildViewer(scope)) }.first
+        let now = max(UnixTime.now(), (stored?.created ?? 0) &+ 1, (summary?.entry.created ?? 0) &+ 1)
+        let isKnownHere = try store.delete(reference, in: scope, at: now) || stored != nil || summary != nil
         let build = HistoryRequest.Build.with {
             $0.reference = reference
             $0.time = now

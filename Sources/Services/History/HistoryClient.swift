@@ -73,7 +73,7 @@ struct HistoryClient: Sendable {
         }.map(\.answer)
     }
 
-    private static func entries(on stream: any PeerStream, atMost count: Int) async throws -> [HistoryEntry] {
+    static func entries(on stream: any PeerStream, atMost count: Int) async throws -> [HistoryEntry] {
         var entries: [HistoryEntry] = []
         while let message = try await stream.receive() {
             entries += HistoryEntry.entries(in: try HistoryResponse(serializedBytes: message))

@@ -31,6 +31,9 @@ package struct HistoryLimits: Sendable {
         self.count = count
     }
 
+    /// Whoever turns the history off wants no summaries either.
+    var keepsSummaries: Bool { count > 0 || age > .zero }
+
     /// Lowers the size of the blobs to a tenth of a cache of `capacity` bytes, but keeps room for some long logs.
     package mutating func fit(inCacheOf capacity: Int64) {
         blobBytes = min(Self.blobBytesMax, max(capacity / 10, 16 << 20))

@@ -19,6 +19,8 @@ package final class HistoryStore: Sendable {
         var entries: [String: HistoryEntry] = [:]
         /// Blobs of deleted records that were in use at the time.
         var unwanted: Set<Digest> = []
+        /// The summaries and tombstones that `passSummaries` has yet to pass.
+        var summaries: [String: HistoryEntry] = [:]
         var readers: [UInt64: AsyncStream<Void>.Continuation] = [:]
         var count: UInt64 = 0
         /// Changes with every update, and across restarts.
@@ -50,6 +52,7 @@ package final class HistoryStore: Sendable {
         }
         let entries = load()
         state.withLock { $0.entries = entries }
+        for entry in entries.values { summarize(entry) }
         let wanted = Set(entries.values.flatMap { $0.blobs.map(\.digest) })
         for blob in try blobs.list() where !wanted.contains(blob) { try blobs.delete(blob) }
         removeExpired()
@@ -141,11 +144,29 @@ package final class HistoryStore: Sendable {
         return try changing.withLock { _ in
             if let known = state.withLock({ $0.entries[entry.reference] }), !entry.supersedes(known) { return false }
             try write(entry)
+            summarize(entry)
             let replaced = state.withLock { $0.entries.updateValue(entry, forKey: entry.reference) }
             removeUnwanted(replaced.map { [$0] } ?? [])
             removeExpired()
             return true
         }
+    }
+
+    private func summarize(_ record: HistoryEntry) {
+        guard limits.keepsSummaries || record.isDeleted, let summary = SummaryStore.entry(for: record) else { return }
+        state.withLock { state in
+            // They accumulate only while their store fails.
+            guard state.summaries.count < 4 * HistoryLimits.entriesMax else { return }
+            state.summaries[record.reference] = summary
+        }
+    }
+
+    /// Passes the summaries of the records that were stored since the last call that did not throw.
+    func passSummaries(to take: ([HistoryEntry]) throws -> Void) rethrows {
+        let passed: [String: HistoryEntry] = state.withLock(\.summaries)
+        guard !passed.isEmpty else { return }
+        try take(passed.values.sorted { $0.created < $1.created })
+        state.withLock { $0.summaries = $0.summaries.filter { passed[$0.key] != $0.value } }
     }
 
     private func end(_ entry: HistoryEntry) {

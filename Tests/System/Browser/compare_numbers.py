@@ -81,7 +81,7 @@ with Browser() as page:
     assert hits == sum(record["cached_steps"] for record in listed) and misses >= 2, (hits, misses)
     page.see("#statistics .tile", f"{round(100 * hits / (hits + misses))} %of the steps were cache hits")
     page.see("#statistics .tile", "0 %of the builds failed")
-    page.see("#misses", "RUN echo one >/oneshop (api): the history has no similar earlier build")
+    page.see("#projects a", "shop (api)6 builds")
 
     page.click("#builds a")
     page.see("#build-head .tile", f"{cached} of {total}steps cached")

@@ -75,7 +75,6 @@ with Browser() as page:
     page.open(as_client("alice", "dashboard", "--url", other_node))
     page.see("#link", "live from b")
     page.see("#scope", "scope shop")
-    page.see("#health", "a is healthy")
     page.see("#builds a", "by alice in shop")
     assert page.value("location.href") == other_node + "/"
     assert page.texts("#builds .chip") == ["search", "cart"], page.texts("#builds .chip")

@@ -41,7 +41,7 @@ def visit(page, own, foreign, context, screenshots):
     page.click("a.back")
     page.see("#statistics", "of the builds failed")
     assert not any(" in bank" in row for row in page.texts("#builds a")), page.texts("#builds a")
-    page.until(lambda: page.texts("#misses small") and not any("looking" in text for text in page.texts("#misses small")), "causes")
+    page.see("#projects a")
     page.screenshot(f"{screenshots}/statistics.png")
 
     page.click("#account a", "Connect")

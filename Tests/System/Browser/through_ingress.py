@@ -16,13 +16,15 @@ with Browser(urllib.parse.urlsplit(link).hostname) as page:
 
     page.open(link)
     page.see("#scope", "scope shop/main")
+    page.click("#pages a", "Cluster")
     page.until(lambda: len(page.texts("#health .row")) == 3 and "connecting" not in page.texts("#health")[0], "three nodes")
+    page.screenshot(f"{directory}/cluster.png")
+    page.click("#pages a", "Builds")
     names = [f"shop ({target})" for target in ("load-test", "api", "docs", "release")]
     page.until(lambda: page.texts("#builds .chip") == names, "the builds of its scope")
     page.see("#builds a", "by alice in shop/main")
-    page.see("a.row small", "no similar earlier build")
-    page.until(lambda: not any("looking for" in text for text in page.texts("a.row small")), "the causes of the misses")
-    page.screenshot(f"{directory}/cluster.png")
+    page.see("#projects a", "shop (release)")
+    page.screenshot(f"{directory}/builds.png")
 
     page.enter("#search", "bank")
     page.see("#builds", "No build matches")

@@ -32,7 +32,7 @@ def read(path):
 
 
 with Browser() as page:
-    page.open(link.split("#")[0])
+    page.open(link.split("#")[0] + "#cluster")
     page.see("#link", "live from b")
     page.see("#health", "b is cordoned")
     page.see("#health", "a is healthy and runs 1 step")
@@ -41,6 +41,7 @@ with Browser() as page:
     page.until(lambda: end_sleep(1), "the first step's process")
     page.see(".vertex[data-state=running]", "runs on a")
     page.see("#step pre", "<img> 42")
+    page.see("#step .activity", "sleep")
     page.until(lambda: end_sleep(2), "the second step's process")
     page.see(".vertex[data-state=ran][data-critical]", "RUN echo")
     page.see("#step pre", "end")

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import FoundationEssentials
 internal import GRPCCore
 internal import ImageDiff
@@ -18,14 +19,16 @@ struct ImageQuery: Sendable {
 
     private static let timeout: Duration = .seconds(30)
 
+    private static let registryTimeout: Duration = .seconds(5)
+
     let builds: RecordedBuilds
 
     func diff(_ request: Peerbuild_V1_DiffRequest) async throws -> Peerbuild_V1_DiffResponse {
         let first: Image = try await image(of: request.first, platform: request.platform)
         let second: Image = try await image(of: request.second, platform: request.platform)
         let common: Int = zip(first.layers, second.layers).prefix { $0.id == $1.id }.count
-        let lower: [LayerFiles?] = await files(of: first.layers)
-        let upper: [LayerFiles?] = lower.prefix(common) + (await files(of: Array(second.layers.dropFirst(common))))
+        let lower: [LayerFiles?] = await files(of: first)
+        let upper: [LayerFiles?] = lower.prefix(common) + (await files(of: second, from: common))
         let skipped: Int = lower.prefix(common).lastIndex { $0 == nil }.map { $0 + 1 } ?? 0
         async let before: ImageFiles = tree(lower, of: first, skipping: skipped)
         let trees: (ImageFiles, ImageFiles) = try await (tree(upper, of: second, skipping: skipped), before)
@@ -55,7 +58,7 @@ struct ImageQuery: Sendable {
 
     func waste(_ request: Peerbuild_V1_WasteRequest) async throws -> Peerbuild_V1_WasteResponse {
         let image: Image = try await image(of: request.ref, platform: request.platform)
-        let layers: [LayerFiles?] = await files(of: image.layers)
+        let layers: [LayerFiles?] = await files(of: image)
         let skipped: Int = min(layers.prefix { $0 == nil }.count, max(0, layers.count - 1))
         let tree: ImageFiles = try await tree(layers, of: image, skipping: skipped)
         var response: Peerbuild_V1_WasteResponse = try await Computation.run {
@@ -67,19 +70,30 @@ struct ImageQuery: Sendable {
     }
 
     private static func note(skipping count: Int) -> String {
-        "the files of the lowest \(count == 1 ? "layer" : "\(count) layers") are left out, because no node has them"
+        "the files of the lowest \(count == 1 ? "layer" : "\(count) layers") are left out, because they are private or "
+            + "only in a registry (--pull reads them)"
     }
 
     private static func lacking(_ image: Image, at index: Int) -> RPCError {
         RPCError(
             code: .failedPrecondition,
             message:
-                "no live node has the layer of \(image.steps[index].prefix(200)) in build \(image.build.entry.reference); "
-                + "name the image in its registry, or build it again")
+                "the layer of \(image.steps[index].prefix(200)) in build \(image.build.entry.reference) is private or on no "
+                + "live node; name the image in its registry, or build it again")
     }
 
-    private func files(of layers: [Peerbuild_V1_RecordedLayer]) async -> [LayerFiles?] {
-        await builds.manifests(of: layers, within: Self.timeout) { LayerFiles($0) }
+    /// The files of a private image are left out, because seeing a build is no login at its registries.
+    private func files(of image: Image, from first: Int = 0) async -> [LayerFiles?] {
+        var layers: [Peerbuild_V1_RecordedLayer] = Array(image.layers.dropFirst(first))
+        for name in Set(layers.filter { !$0.id.isEmpty }.flatMap(\.images)) {
+            let isPublic: Bool? = try? await withTimeout(Self.registryTimeout) {
+                await builds.backend.isPublic(try Reference(parsing: name), in: image.build.entry.scope)
+            }
+            for index in layers.indices where layers[index].images.contains(name) && isPublic != true {
+                layers[index].id = .init()
+            }
+        }
+        return await builds.manifests(of: layers, within: Self.timeout) { LayerFiles($0) }
     }
 
     private func tree(_ layers: [LayerFiles?], of image: Image, skipping skipped: Int) async throws -> ImageFiles {
@@ -93,6 +107,11 @@ struct ImageQuery: Sendable {
 
     private func image(of reference: String, platform: String) async throws -> Image {
         guard let (entry, record) = await builds.history.record(of: reference) else {
+            guard await builds.history.summary(of: reference) == nil else {
+                throw RPCError(
+                    code: .failedPrecondition,
+                    message: "the record of build \(reference) has expired; name the image in its registry")
+            }
             throw BuildError(
                 "no live node has a record of build \(reference.prefix(100)); `peerbuild history ls` lists the builds")
         }
@@ -119,30 +138,7 @@ struct ImageQuery: Sendable {
     }
 
     private func stored(_ image: Image) async -> StoredImage? {
-        guard let first = image.build.record.result.results.min(by: { $0.key < $1.key }),
-            let root = Digest(first.value.digest)
-        else { return nil }
-        let store: RecordedDocuments = RecordedDocuments(
-            root: root, blobs: image.build.entry.blobs, history: builds.history)
-        return try? await StoredImage(in: store, platform: Platform(image.platform), readsProvenance: false)
+        await RecordedDocuments.image(
+            of: image.build.record, platform: image.platform, blobs: image.build.entry.blobs, in: builds.history)
     }
-}
-
-/// The index, manifests and configurations that the record of a build keeps of its image.
-private struct RecordedDocuments: ImageStore {
-    let root: Digest
-    let blobs: [HistoryBlob]
-    let history: VisibleHistory
-
-    func document(_ digest: Digest) async throws -> [UInt8] {
-        guard let blob = blobs.first(where: { $0.digest == digest }), let bytes = await history.contents(of: blob)
-        else {
-            throw StoredImageError.missing(digest)
-        }
-        return bytes
-    }
-
-    func blob(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] { try await document(descriptor.digest) }
-
-    func file(_ descriptor: Descriptor) throws -> String { throw StoredImageError.missing(descriptor.digest) }
 }

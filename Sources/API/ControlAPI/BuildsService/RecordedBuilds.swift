@@ -15,8 +15,7 @@ struct RecordedBuilds: Sendable {
         let record: Moby_Buildkit_V1_BuildHistoryRecord
 
         var name: String { record.exporterResponse[HistoryRecord.nameKey] ?? "" }
-        /// Equal for the builds of one project.
-        var project: [String] { [entry.scope.path, name] }
+        var project: BuildProject { BuildProject(scope: entry.scope, name: name) }
     }
 
     /// The number of newest builds that a query reads.

@@ -18,8 +18,10 @@ struct RepeatsQuery: Sendable {
     let builds: RecordedBuilds
 
     /// `text` is a part of the steps' names, or empty.
-    func answer(step text: String) async -> Peerbuild_V1_RepeatsResponse {
-        let all: [RecordedBuilds.Build] = await builds.builds(builds.references())
+    func answer(step text: String, of project: BuildProject? = nil) async -> Peerbuild_V1_RepeatsResponse {
+        let all: [RecordedBuilds.Build] = await builds.builds(builds.references()).filter {
+            project == nil || $0.project == project
+        }
         let reports: [Peerbuild_V1_ExplainResponse?] = await all.concurrentMap(limit: RecordedBuilds.readsMax) {
             await builds.report(of: $0)
         }

@@ -1,9 +1,12 @@
+internal import Admission
 internal import ClusterModel
 internal import DashboardModel
+internal import GRPCCore
 internal import Interfaces
 internal import OCI
 internal import Protos
 internal import SwiftProtobuf
+internal import Synchronization
 
 /// Reads the history for the dashboard.
 struct DashboardHistory: DashboardHistoryReader {
@@ -11,9 +14,12 @@ struct DashboardHistory: DashboardHistoryReader {
     static let timelineKey = "peerbuild.story"
     /// Concurrent dashboards share a list of this age.
     private static let listMaxAge = Duration.seconds(1)
+    private static let foundMax: Int = 50
 
     let history: VisibleHistory
     let running: any RunningBuilds
+    let backend: any BuildBackend
+    let cluster: any ClusterView
 
     func newest(_ count: Int) async -> [UInt8] {
         let ended = await history.outlines(noOlderThan: Self.listMaxAge).filter { $0.completed != nil && !$0.isDeleted }
@@ -30,12 +36,61 @@ struct DashboardHistory: DashboardHistoryReader {
         return await history.contents(of: blob) ?? Self.line(entry)
     }
 
-    func why(of reference: String, step: String) async throws -> [UInt8] {
-        try await CacheMissQuery(history: history).answer(step: step, build: reference).jsonUTF8Bytes()
+    func answer(at path: String, query: [String: String]) async throws -> [UInt8]? {
+        let charge: Charge = try await backend.shares.share(of: .queries, for: history.viewer.scope).waitForOne(
+            within: QueryInterceptor.timeout
+        ) { BuildError($0.description) }
+        defer { charge.end() }
+        do { return try await json(at: path, query) } catch let error as RPCError { throw BuildError(error.message) }
     }
 
-    func explain(_ reference: String) async throws -> [UInt8] {
-        try await ReportQuery(history: history, running: running).answer(for: reference).withoutLayers.jsonUTF8Bytes()
+    private func json(at path: String, _ query: [String: String]) async throws -> [UInt8]? {
+        let builds: RecordedBuilds = RecordedBuilds(history: history, backend: backend)
+        let trends: TrendQuery = TrendQuery(history: history, cluster: cluster)
+        let reference: String = query["build"] ?? ""
+        var project: BuildProject {
+            get throws {
+                guard let scope = CacheScope(query["scope"] ?? "") else {
+                    throw BuildError("the scope of a project has \(CacheScope.syntax)")
+                }
+                return BuildProject(scope: scope, name: query["name"] ?? "")
+            }
+        }
+        switch path {
+        case "/live/why":
+            return try await CacheMissQuery(history: history).answer(step: query["step"] ?? "", build: reference)
+                .jsonUTF8Bytes()
+        case "/live/explain":
+            var report: Peerbuild_V1_ExplainResponse = try await ReportQuery(history: history, running: running)
+                .answer(for: reference)
+            await StepSizes(builds: builds).add(to: &report)
+            return try report.withoutLayers.jsonUTF8Bytes()
+        case "/live/details": return try await BuildDetails(history: history).answer(for: reference).object
+        case "/live/diff":
+            let request: Peerbuild_V1_DiffRequest = .with {
+                $0.first = query["previous"] ?? ""
+                $0.second = reference
+                $0.path = "/"
+            }
+            return try await ImageQuery(builds: builds).diff(request).jsonUTF8Bytes()
+        case "/live/waste":
+            return try await ImageQuery(builds: builds).waste(.with { $0.ref = reference }).jsonUTF8Bytes()
+        case "/live/repeats":
+            return try await RepeatsQuery(builds: builds).answer(step: "", of: query["name"] == nil ? nil : project)
+                .jsonUTF8Bytes()
+        case "/live/project": return try await trends.project(project).object
+        case "/live/usage":
+            guard let days = Int64(query["days"] ?? ""), (1...SummarizedBuild.days).contains(days) else {
+                throw BuildError("days must be a number from 1 to \(SummarizedBuild.days)")
+            }
+            return try await trends.usage(days: days).object
+        case "/live/search":
+            guard let text = query["text"], !text.isEmpty else { throw BuildError("a search needs a text") }
+            var found: ItemLine = ItemLine("")
+            found.add("builds", objects: try await history.summaries(.text(text)).prefix(Self.foundMax).map(\.line))
+            return found.object
+        default: return nil
+        }
     }
 
     func log(
@@ -44,8 +99,12 @@ struct DashboardHistory: DashboardHistoryReader {
         guard let (entry, record) = await history.record(of: reference) else {
             throw BuildError("no live node runs this build or has a record of it")
         }
+        let whole: Mutex<WholeLog> = Mutex(WholeLog())
         let pass = { @Sendable (message: Moby_Buildkit_V1_StatusResponse) in
-            let bytes = message.logs.filter { $0.vertex.hasPrefix("sha256:" + step) }.flatMap(\.msg)
+            let bytes: [UInt8] =
+                step.isEmpty
+                ? whole.withLock { $0.text(of: message) }
+                : message.logs.filter { $0.vertex.hasPrefix("sha256:" + step) }.flatMap(\.msg)
             if !bytes.isEmpty { try await write(bytes) }
         }
         guard entry.completed == nil else { return try await StatusLog.replay(record, from: history, pass) }

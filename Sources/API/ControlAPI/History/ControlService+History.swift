@@ -4,6 +4,7 @@ internal import FoundationEssentials
 internal import GRPCCore
 internal import Interfaces
 internal import Protos
+internal import SwiftProtobuf
 internal import Tasks
 
 /// The history of the cluster's builds.
@@ -33,13 +34,25 @@ extension ControlService {
                 let limit = request.limit > 0 ? Int(request.limit) : Int.max
                 let first = listener.first(
                     await history.builds(reference, noOlderThan: .zero), newestFirst: request.limit > 0)
-                listener.missed(try await send(first, of: history, filter, atMost: limit, to: writer))
+                let sent: (count: Int, missed: [String]) = try await send(
+                    first, of: history, filter, atMost: limit, to: writer)
+                listener.missed(sent.missed)
+                if request.earlyExit, !request.activeOnly, sent.count < limit {
+                    for record in try await history.expired(reference, filter, beside: first).prefix(limit - sent.count)
+                    {
+                        try await writer.write(
+                            .with {
+                                $0.type = .complete
+                                $0.record = record
+                            })
+                    }
+                }
                 guard !request.earlyExit else { return }
                 try await withTicks(every: Self.historyPollInterval, and: changes) { ticks in
                     for await _ in ticks {
                         try await backend.shares.pace(scope)
                         let next = listener.next(await history.builds(reference, noOlderThan: Self.historyPollInterval))
-                        listener.missed(try await send(next, of: history, filter, atMost: .max, to: writer))
+                        listener.missed(try await send(next, of: history, filter, atMost: .max, to: writer).missed)
                     }
                 }
             }
@@ -50,11 +63,11 @@ extension ControlService {
 
     /// Sends the records that match the filter, after reading the full entries of outlines.
     ///
-    /// - Returns: the references whose records no node served.
+    /// - Returns: their number, and the references whose records no node served.
     private func send(
         _ builds: [HistoryEntry], of history: VisibleHistory, _ filter: HistoryFilter, atMost limit: Int,
         to writer: RPCWriter<Moby_Buildkit_V1_BuildHistoryEvent>
-    ) async throws -> [String] {
+    ) async throws -> (count: Int, missed: [String]) {
         var (rest, missed) = (limit, [String]())
         for start in stride(from: 0, to: builds.count, by: Self.recordBatchSize) where rest > 0 {
             let some = builds[start..<min(builds.count, start + Self.recordBatchSize)]
@@ -75,7 +88,7 @@ extension ControlService {
                 rest -= 1
             }
         }
-        return missed
+        return (limit - rest, missed)
     }
 
     /// Gives `body` a stream that ticks on each change and each period, until the server stops.
@@ -132,6 +145,21 @@ extension ControlService {
 }
 
 extension VisibleHistory {
+    /// Returns the builds that have only a summary, newest first, if one build, image or commit is asked for.
+    fileprivate func expired(
+        _ reference: String?, _ filter: HistoryFilter, beside recorded: [HistoryEntry]
+    ) async throws -> [Moby_Buildkit_V1_BuildHistoryRecord] {
+        var (known, found): (Set<String>, [SummarizedBuild]) = (Set(recorded.map(\.reference)), [])
+        if let reference {
+            if known.isEmpty, let build = await summary(of: reference) { found = [build] }
+        } else {
+            for text in Set(filter.searchedTexts) {
+                found += try await ErrorStatus.translated { try await summaries(.text(text)) }
+            }
+        }
+        return found.sorted { $0.entry.created > $1.entry.created }.filter { known.insert($0.entry.reference).inserted }
+            .map(\.record).filter(filter.matches)
+    }
     /// Returns the outlines of all builds, or the entry of one.
     fileprivate func builds(_ reference: String?, noOlderThan age: Duration) async -> [HistoryEntry] {
         guard let reference else { return await outlines(noOlderThan: age) }

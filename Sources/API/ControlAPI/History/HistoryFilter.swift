@@ -56,6 +56,15 @@ struct HistoryFilter: Sendable {
         }
     }
 
+    /// For each alternative, the image, digest or commit that it asks for, if it does.
+    var searchedTexts: [String] {
+        filter.alternatives.compactMap { terms in
+            terms.lazy.filter { ["image", "digest", "commit"].contains($0.field) }.compactMap { term -> String? in
+                if case .equal(let value) = term.test, !value.isEmpty { value } else { nil }
+            }.first
+        }
+    }
+
     private func compared(with field: String) -> [String] {
         filter.alternatives.joined().filter { $0.field == field }.compactMap { term in
             switch term.test {
@@ -75,10 +84,7 @@ struct HistoryFilter: Sendable {
 
     private static func values(of field: String, _ record: Moby_Buildkit_V1_BuildHistoryRecord) -> [String] {
         switch field {
-        case "image":
-            record.exporters.compactMap { $0.attrs["name"] }.flatMap { $0.split(separator: ",") }.map { name in
-                name.split(separator: "/").last?.contains(":") == true ? String(name) : name + ":latest"
-            }
+        case "image": record.tags
         case "digest": record.result.results.values.map(\.digest)
         case "commit": [record.frontendAttrs["vcs:revision"]].compactMap(\.self)
         default: []

@@ -89,6 +89,8 @@ enum HistoryRecord {
     /// Decodes the record and applies later changes, such as pinning; nil if the document is invalid.
     static func message(_ entry: HistoryEntry) -> Moby_Buildkit_V1_BuildHistoryRecord? {
         guard var record = try? Moby_Buildkit_V1_BuildHistoryRecord(serializedBytes: entry.document) else { return nil }
+        // They have the summary.
+        record.unknownFields = UnknownStorage()
         record.ref = entry.reference
         record.pinned = entry.isPinned
         record.generation = entry.generation

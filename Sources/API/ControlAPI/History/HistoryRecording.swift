@@ -2,6 +2,7 @@ internal import ClusterModel
 internal import DashboardModel
 internal import Foundation
 internal import GRPCCore
+internal import ImageDiff
 internal import Interfaces
 internal import LLB
 internal import Logging
@@ -96,7 +97,8 @@ final class HistoryRecording: Sendable {
         let status = error.map { RecordedError.status(of: $0) }
         await part("the log", &draft) { try await self.addEvents(to: &$0, completed: completed, status?.message) }
         await part("the timeline", &draft) { try self.addTimeline(to: &$0) }
-        await part("the report", &draft) { try self.addReport(to: &$0) }
+        let report: BuildReport = build.report
+        await part("the report", &draft) { try self.add(report, to: &$0) }
         if let status { await part("the error", &draft) { try self.add(status, to: &$0) } }
         await part("the lineage", &draft) { try self.addLineage(to: &$0) }
         await part("the step inputs", &draft) { try await self.addInputs(to: &$0) }
@@ -109,6 +111,8 @@ final class HistoryRecording: Sendable {
             entry.blobs = draft.blobs
             // If the record is still too large, the initial one is stored.
             entry.document = (try? HistoryRecord.document(draft.record)) ?? (try? HistoryRecord.document(started)) ?? []
+            let summary: [UInt8] = try await summary(of: draft, report: report).serializedBytes()
+            if entry.document.count + summary.count <= HistoryEntry.documentBytesMax { entry.document += summary }
             // A client that has its response does not fail over, so `attach` depends on the record alone.
             if !isInterrupted, needsReplica || completed - created >= Self.longBuild {
                 try await history.finishReplicated(entry)
@@ -117,6 +121,12 @@ final class HistoryRecording: Sendable {
             }
         } catch { warn("the build", error) }
         return draft.steps
+    }
+
+    private func summary(of draft: Draft, report: BuildReport) async -> Peerbuild_V1_SummarizedRecord {
+        let image: StoredImage? = await RecordedDocuments.image(
+            of: draft.record, platform: report.images.keys.min() ?? "", blobs: draft.blobs, in: history)
+        return .with { $0.summary = BuildSummary(draft.record, report: report, layers: image?.layers ?? []) }
     }
 
     /// A record with its distinct blobs.
@@ -198,8 +208,7 @@ final class HistoryRecording: Sendable {
         draft.record.exporterResponse[DashboardHistory.timelineKey] = blob.digest.description
     }
 
-    private func addReport(to draft: inout Draft) throws {
-        let report = build.report
+    private func add(_ report: BuildReport, to draft: inout Draft) throws {
         let blob = try write(try ReportQuery.response(report).serializedBytes())
         draft.add(blob)
         draft.record.exporterResponse[ReportQuery.reportKey] = blob.digest.description

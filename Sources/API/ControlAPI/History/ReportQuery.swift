@@ -12,9 +12,6 @@ struct ReportQuery: Sendable {
     static let reportKey = "peerbuild.report"
     /// The key for the result of `measurements`.
     static let measurementsKey = "peerbuild.measurements"
-    /// The number of a build's longest cache misses that the dashboard's statistics count.
-    private static let missesMax = 5
-    private static let nameBytesMax = 160
 
     let history: VisibleHistory
     let running: any RunningBuilds
@@ -56,19 +53,10 @@ struct ReportQuery: Sendable {
 
     /// Returns what the dashboard's statistics need of a build, as a JSON object.
     static func measurements(of report: BuildReport) -> String {
-        let missed = report.vertices.filter { $0.outcome == .executed || $0.outcome == .failed }
-        let longest = missed.sorted { $0.seconds > $1.seconds }.prefix(missesMax).map { vertex in
-            var step = ItemLine("")
-            step.add("digest", vertex.digest)
-            step.add("name", vertex.name, bytesMax: nameBytesMax)
-            step.add("time", seconds: vertex.seconds)
-            return step
-        }
         var line = ItemLine("")
-        line.add("hits", count: report.vertices.count { $0.outcome.isCached || $0.outcome == .merged })
-        line.add("misses", count: missed.count)
+        line.add("hits", count: report.hits)
+        line.add("misses", count: report.misses.count)
         line.add("queued", seconds: report.vertices.compactMap(\.queuedSeconds).max() ?? 0)
-        line.add("longest", objects: longest)
         return String(decoding: line.object, as: UTF8.self)
     }
 
@@ -114,6 +102,7 @@ struct ReportQuery: Sendable {
             $0.id = Data(layer.id?.bytes ?? [])
             $0.holders = layer.holders.map(\.rawValue)
             $0.vertex = layer.vertex?.description ?? ""
+            $0.images = layer.images
         }
     }
 

@@ -10,7 +10,7 @@ struct VisibleHistory: BuildRecords {
     private static let batchSize = 64
 
     private let all: any BuildHistory
-    private let viewer: BuildViewer
+    let viewer: BuildViewer
 
     init(_ all: any BuildHistory, to viewer: BuildViewer) {
         self.all = all
@@ -41,7 +41,19 @@ struct VisibleHistory: BuildRecords {
     private func scope(of reference: String) async -> CacheScope? {
         // The root scope also covers records whose holders are down.
         if viewer.seesAll { return .root }
-        return await entries(of: [reference]).first { !$0.isDeleted }?.scope
+        if let entry = await entries(of: [reference]).first(where: { !$0.isDeleted }) { return entry.scope }
+        return await summary(of: reference)?.entry.scope
+    }
+
+    /// Nil also if the node cannot read its summaries.
+    func summary(of reference: String) async -> SummarizedBuild? { try? await summaries(.reference(reference)).first }
+
+    func summaries(_ selection: SummarizedBuild.Selection) async throws -> [SummarizedBuild] {
+        try await all.builds(selection, for: viewer)
+    }
+
+    func measurements(of project: BuildProject?, since: Int64) async throws -> [BuildProject: [BuildMeasurements]] {
+        try await all.measurements(of: project, since: since, for: viewer)
     }
 
     /// Nil unless a visible record refers to the blob, because knowing a digest is no permission.

@@ -109,7 +109,11 @@ package final class APIServer: Sendable {
         ]
         if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }
         services.append(HealthService(beside: services, gate: gate, isJoining: isJoining))
-        records = { DashboardHistory(history: VisibleHistory(history, to: $0), running: running ?? builds) }
+        records = {
+            DashboardHistory(
+                history: VisibleHistory(history, to: $0), running: running ?? builds, backend: backend, cluster: cluster
+            )
+        }
         running?.announce(clientAddresses: sockets.map(\.address.description))
         self.builds = builds
         self.tls = secured

@@ -6,7 +6,7 @@ internal import Interfaces
 /// Charges each call that is not part of a build to its client's share of queries, until its response has ended.
 struct QueryInterceptor: ServerInterceptor {
     /// Most queries are short, and a bake sends one for each target at once.
-    private static let timeout = Duration.seconds(10)
+    static let timeout = Duration.seconds(10)
     /// The starts of the methods that a client needs to run or stop a build.
     private static let exempt = [
         "moby.buildkit.v1.frontend.LLBBridge/", "grpc.health.v1.Health/", AccessRules.solve,

@@ -410,6 +410,9 @@ package nonisolated struct Peerbuild_V1_RecordedLayer: Sendable {
   /// The digest of the vertex that made it, if that is known.
   package var vertex: String = String()
 
+  /// The images in registries that it may be from; none for the layer of a step.
+  package var images: [String] = []
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -1632,7 +1635,7 @@ nonisolated extension Peerbuild_V1_StepStart: SwiftProtobuf.Message, SwiftProtob
 
 nonisolated extension Peerbuild_V1_RecordedLayer: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".RecordedLayer"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}holders\0\u{1}vertex\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}holders\0\u{1}vertex\0\u{1}images\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1643,6 +1646,7 @@ nonisolated extension Peerbuild_V1_RecordedLayer: SwiftProtobuf.Message, SwiftPr
       case 1: try { try decoder.decodeSingularBytesField(value: &self.id) }()
       case 2: try { try decoder.decodeRepeatedFixed64Field(value: &self.holders) }()
       case 3: try { try decoder.decodeSingularStringField(value: &self.vertex) }()
+      case 4: try { try decoder.decodeRepeatedStringField(value: &self.images) }()
       default: break
       }
     }
@@ -1658,6 +1662,9 @@ nonisolated extension Peerbuild_V1_RecordedLayer: SwiftProtobuf.Message, SwiftPr
     if !self.vertex.isEmpty {
       try visitor.visitSingularStringField(value: self.vertex, fieldNumber: 3)
     }
+    if !self.images.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.images, fieldNumber: 4)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -1665,6 +1672,7 @@ nonisolated extension Peerbuild_V1_RecordedLayer: SwiftProtobuf.Message, SwiftPr
     if lhs.id != rhs.id {return false}
     if lhs.holders != rhs.holders {return false}
     if lhs.vertex != rhs.vertex {return false}
+    if lhs.images != rhs.images {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

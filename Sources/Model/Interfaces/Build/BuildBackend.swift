@@ -22,6 +22,8 @@ package protocol BuildBackend: Sendable {
     func revoke(_ selection: ResultSelection) async -> (generation: Int64, failure: String?)
     /// Returns the list of a layer's files, without moving the layer; nil if no node or bucket has it.
     func manifest(of layer: Digest, from holders: [PeerID]) async -> LayerManifest?
+    /// Whether a build in a scope needs no credentials for an image; false if its registry does not answer.
+    func isPublic(_ image: Reference, in scope: CacheScope) async -> Bool
 }
 
 /// A running build, from the `Control.Solve` request to its response.

@@ -134,9 +134,15 @@ package struct BuildReport: Sendable, Hashable {
         package var id: Digest?
         package var holders: [PeerID]
         package var vertex: Digest?
+        /// The images in registries that it may be from.
+        package var images: [String]
+        /// The size of its files; 0 without an ID.
+        package var bytes: Int64
 
-        package init(_ layer: LayerDescriptor, holders: [Holder], vertex: Digest?) {
+        package init(_ layer: LayerDescriptor, holders: [Holder], vertex: Digest?, images: [String] = []) {
             id = layer.isLazy ? nil : layer.id
+            bytes = layer.isLazy ? 0 : layer.bytes
+            self.images = images
             self.holders = Array(holders.nodes.prefix(3))
             self.vertex = vertex
         }

@@ -16,11 +16,11 @@ package protocol DashboardHistoryReader: Sendable {
     func newest(_ count: Int) async -> [UInt8]
     /// Returns the lines of a finished build and its steps; nil if no live node has its record.
     func timeline(of reference: String) async -> [UInt8]?
-    /// Returns the JSON of `peerbuild why` for one step, or for all if `step` is empty; throws if there is none.
-    func why(of reference: String, step: String) async throws -> [UInt8]
-    /// Returns the JSON of `peerbuild explain`; throws if there is none.
-    func explain(_ reference: String) async throws -> [UInt8]
+    /// Returns the JSON for a path below `/live/`, or nil for another path; throws if there is no answer.
+    func answer(at path: String, query: [String: String]) async throws -> [UInt8]?
     /// Writes the output of the step whose digest starts with the hex digits `step`, until its build has ended.
+    ///
+    /// For an empty `step`, it writes that of all steps, with their names.
     ///
     /// - Throws: if no live node has the build, or `write` throws.
     func log(

@@ -88,7 +88,7 @@ package protocol HistoryBlobWriter: Sendable {
 }
 
 /// The build history of the whole cluster: running and finished builds, with their blobs.
-package protocol BuildHistory: BuildRecords {
+package protocol BuildHistory: BuildRecords, BuildSummaries {
     /// Adds a running build.
     ///
     /// Blobs written from now on are kept at least until `finish`.

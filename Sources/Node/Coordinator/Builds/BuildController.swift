@@ -9,6 +9,7 @@ package import DashboardModel
 internal import DockerfileFrontend
 internal import Execution
 internal import Gossip
+internal import ImageSource
 package import Interfaces
 package import OCI
 internal import Processes
@@ -198,6 +199,10 @@ package final class BuildController: BuildBackend, NodeComponent {
         let tree: Assignment.Input = Assignment.Input(
             chain: LayerChain([LayerDescriptor(id: layer, bytes: 0)]), holders: holders.map(Holder.node))
         return try? await coordinator.fetcher.forReplication.manifests(of: tree).first
+    }
+
+    package func isPublic(_ image: Reference, in scope: CacheScope) async -> Bool {
+        await coordinator.metadata.images.isPublic(image, in: scope)
     }
 
     private func checkpoints(of request: BuildRequest) -> CheckpointReplicator? {

@@ -71,10 +71,14 @@ struct StepLayers: Sendable {
         }
         let own: StepLayers =
             top.map { top in StepLayers(of: vertices, results: results.filter { $0.key == top.digest }) } ?? self
+        let images: [Digest: String] = Dictionary(
+            vertices.compactMap { vertex in vertex.source?.imageName.map { (vertex.digest, $0) } }
+        ) { first, _ in first }
         return chain.layers.enumerated().map { index, layer in
-            BuildReport.Layer(
-                layer, holders: holders,
-                vertex: own.makers[Place(index: index, layer: layer.id)] ?? own.firstMakers[layer.id])
+            let maker: Digest? = own.makers[Place(index: index, layer: layer.id)] ?? own.firstMakers[layer.id]
+            // A layer that no step is known to have made may be from any of the images.
+            let sources: [String] = maker.map { [images[$0]].compactMap(\.self) } ?? images.values.sorted()
+            return BuildReport.Layer(layer, holders: holders, vertex: maker, images: sources)
         }
     }
 

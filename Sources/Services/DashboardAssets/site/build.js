@@ -1,7 +1,9 @@
 // The header and the cache misses of a build's view, and the comparison of two builds.
 
+import {details} from './answers.js';
 import {criticalPath, ordered, took, words} from './graph.js';
 import {allBuilds, find, model, now, query, report, whyPath} from './model.js';
+import {expired, facts} from './project.js';
 import {causes, transfers} from './step.js';
 import {badge, buildLink, buildState, count, duration, h, meter, moment, owner, parts, size, sum, tile, title} from './format.js';
 
@@ -10,9 +12,10 @@ const operations = build => ordered(build).filter(step => step.kind === 'run' ||
 const isSaved = step => ['here', 'peer', 'cached', 'shared', 'following'].includes(step.state);
 const cached = build => `${build.cached ?? 0} of ${build.total ?? 0}`;
 const moved = build => sum(ordered(build).filter(step => !isSaved(step)), step => step.pulled);
-const back = h('a.back', {href: '#'}, '← Cluster');
+const back = h('a.back', {href: '#'}, '← Builds');
 
 export function missing(ref, build) {
+  if (build === null && details(ref)?.expired) return [back, expired(details(ref))];
   if (build === undefined) return [back, h('h1', 'Looking for the build…')];
   return [back, h('h1', model.scope === '/' ? 'No live node knows this build' : 'Build not found'), h('p', h('code', ref), model.scope === '/' ? '' : ` may be outside your scope (${model.scope}). It`, ' may not have started yet, its coordinator may have failed before its client failed over, '
     + 'or its record may have expired. This page keeps looking.')];
@@ -22,6 +25,7 @@ export function head(build) {
   const steps = operations(build), ran = steps.filter(step => step.state === 'ran'), path = [...criticalPath(build)];
   const shared = steps.filter(step => step.state === 'shared' || step.state === 'following').length;
   const waited = sum(path, step => step.queued && (step.start ?? step.end ?? now()) - step.queued);
+  const summary = build.end && details(build.ref)?.ref && details(build.ref);
   const others = allBuilds().filter(other => other.ref !== build.ref && other.end).sort((a, b) => (b.name === build.name) - (a.name === build.name));
   return [
     back,
@@ -30,7 +34,8 @@ export function head(build) {
         others.slice(0, 50).map(other => h('option', {value: other.ref}, `${title(other)}, ${moment(other.start, now())}, ${duration(lasted(other))}`))),
       h('button', {'data-action': 'trace'}, '↓ Chrome trace'))),
     h('p', ['Started', owner(build), `at ${moment(build.start, now())}`, build.home && `on node ${build.home}`].filter(Boolean).join(' '),
-      build.images && [' · ', h('code', build.images)], ' · ', h('code', build.ref)),
+      !summary && build.images && [' · ', h('code', build.images)], ' · ', h('code', build.ref)),
+    summary && facts(summary),
     h('p.error', build.isLost && !build.end ? `Node ${build.home} is unreachable. If the client fails over to another node, this page follows it.` : build.error),
     h('div.tiles',
       tile(duration(lasted(build)), build.end ? `for ${duration(sum(ran, step => took(step, build)))} of work on ${count(new Set(ran.map(step => step.node)).size, 'node')}`

@@ -1,12 +1,14 @@
-// The text panels of the cluster view: summary, queue, builds, saved images and node health.
+// The text panels of the start page and the cluster's page: summary, queue, builds, projects, saved images and node health.
 
-import {allBuilds, hue, model, now, savedImages} from './model.js';
-import {badge, buildLink, buildState, count, duration, h, meter, moment, owner, parts, size, sum, title} from './format.js';
+import {heading} from './chart.js';
+import {allBuilds, hue, model, now, query, savedImages} from './model.js';
+import {summaryRow} from './project.js';
+import {badge, buildLink, buildState, count, duration, h, meter, moment, owner, parts, projectLink, size, sum, title} from './format.js';
 
 // The lists that the user has expanded.
 export const opened = new Set();
 // What the user searches the builds for: all of the words, and a state.
-export const filter = {words: [], state: ''};
+export const filter = {words: [], state: '', text: '', typedAt: 0};
 
 function firstOf(name, things, limit, row) {
   const isOpen = opened.has(name);
@@ -16,7 +18,6 @@ function firstOf(name, things, limit, row) {
   ];
 }
 
-const heading = (name, note) => h('div.title', h('h2', name), h('span.hint', note));
 const chip = build => h('span.chip', {'--hue': hue(build)}, title(build));
 
 function work() {
@@ -102,7 +103,23 @@ export function builds() {
       h('small', [moment(build.start, now()), owner(build), build.home && `on ${build.home}`, `${build.completed ?? 0} of ${count(build.total ?? 0, 'step')}`,
         build.cached && `${build.cached} cached`].filter(Boolean).map((fact, index) => [index && ' · ', h('span.fact', fact)]))),
     h('span.side', {'--hue': hue(build)}, h('b', duration((build.end ?? build.isLost ?? now()) - build.start)), !build.end && meter(build.completed / build.total)));
-  return all.length ? firstOf('builds', all, 12, row) : h('p.empty', isFiltered() ? 'No build matches.' : 'There are no builds yet.');
+  const found = summaries().filter(build => !all.some(other => other.ref === build.ref));
+  if (!all.length && !found.length) return h('p.empty', isFiltered() ? 'No build matches.' : 'There are no builds yet.');
+  return [firstOf('builds', all, 12, row), firstOf('found', found, 12, summaryRow)];
+}
+
+// Finds a tag, a digest or a commit in the last 90 days, once the user has stopped typing.
+function summaries() {
+  if (filter.text.length < 4 || Date.now() - filter.typedAt < 400) return [];
+  const found = query(`live/search?text=${encodeURIComponent(filter.text)}`, {ttl: 30e3})?.answer?.builds ?? [];
+  return found.filter(build => !filter.state || build.status === filter.state);
+}
+
+export function projects() {
+  const all = query('live/usage?days=90', {ttl: 300e3})?.answer?.projects;
+  const row = project => h('a.row', {href: projectLink(project)}, h('span.main', h('span.line', project.name || 'unnamed'), h('small', project.scope)),
+    h('span.side', h('b', count(project.builds, 'build')), h('small', `${duration(project.cpu)} of CPU time`)));
+  return all && [heading('Projects', 'in 90 days'), firstOf('projects', all, 6, row)];
 }
 
 export function images() {

@@ -24,6 +24,8 @@ export const title = build => build.name || `build ${build.ref.slice(0, 6)}`;
 export const owner = build => [build.client && `by ${build.client}`, build.scope && `in ${build.scope}`].filter(Boolean).join(' ');
 export const buildLink = (ref, step) => `#b/${encodeURIComponent(ref)}${step ? '/' + encodeURIComponent(step) : ''}`;
 
+export const projectLink = build => `#p/${encodeURIComponent(build.scope ?? '')}/${encodeURIComponent(build.name ?? '')}`;
+
 // Splits a step's name into its stage and its command.
 export function parts(step) {
   const [, stage, command] = /^(?:\[([^\]]*)\] *)?(.*)$/s.exec(step.name ?? '');

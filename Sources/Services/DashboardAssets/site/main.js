@@ -1,13 +1,17 @@
 // Selects the view from the URL, and renders one part per frame to keep frames short.
 
 import * as signIn from './account.js';
+import * as answers from './answers.js';
 import {comparison, head, missing, why} from './build.js';
 import * as cluster from './cluster.js';
 import {graph, ordered, timeline, trace} from './graph.js';
 import * as lanes from './lanes.js';
-import {find, follow, get, model} from './model.js';
-import {misses, statistics} from './statistics.js';
-import {closeLog, stepPanel} from './step.js';
+import {closeLog} from './log.js';
+import {find, follow, get, model, refreshTrends} from './model.js';
+import {project} from './project.js';
+import {statistics} from './statistics.js';
+import {stepPanel} from './step.js';
+import {usage} from './usage.js';
 import {h, show, title} from './format.js';
 
 // In milliseconds: the minimum and maximum interval between full renders, and the interval between frames of the lanes.
@@ -56,6 +60,7 @@ function buildParts(ref, id) {
       return build ? head(build) : missing(ref, build);
     }),
     ofBuild('step', (build, step) => stepPanel(step, build)), ofBuild('graph', graph), ofBuild('timeline', timeline), ofBuild('why', why),
+    ...['warnings', 'sizes', 'difference', 'waste', 'log', 'dockerfile'].map(name => ofBuild(name, answers[name])),
   ];
 }
 
@@ -63,12 +68,16 @@ function navigate() {
   const before = route;
   try { route = location.hash.slice(1).split('/').map(decodeURIComponent); } catch { route = []; }
   const view = ['device', 'connect'].includes(route[0]) ? route[0] : model.link === 'denied' ? 'access'
-    : route[0] === 'b' && route[1] ? 'build' : route[0] === 'c' && route[2] ? 'comparison' : 'cluster';
+    : route[0] === 'b' && route[1] ? 'build' : route[0] === 'c' && route[2] ? 'comparison' : route[0] === 'p' && route.length === 3 ? 'project'
+    : ['cluster', 'usage'].includes(route[0]) ? route[0] : 'home';
+  for (const link of element('pages').children) link.toggleAttribute('aria-current', link.hash === (view === 'home' ? '' : `#${view}`));
+  element('pages').hidden = view === 'access';
   for (const main of document.querySelectorAll('main')) main.hidden = main.id !== view;
   element('step').classList.toggle('chosen', Boolean(route[2]));
   if (before[0] !== route[0] || before[1] !== route[1]) scrollTo(0, 0);
   document.title = 'PeerBuild';
-  closeLog();
+  if (before[0] !== route[0] || before[1] !== route[1]) closeLog();
+  refreshTrends();
   parts = [part('link', connectionBadge), part('scope', scopeBadge), part('account', signIn.accountBar), part('notice', signIn.errorBanner), ...{
     access: () => [part('access', signIn.access)],
     device: () => [part('device', signIn.device)],
@@ -77,9 +86,14 @@ function navigate() {
     comparison: () => [part('comparison', () => comparison(route[1], route[2]))],
     cluster: () => [
       () => { lanes.arrange(); show(element('spans'), spans()); }, lanes.draw,
-      ...['headline', 'queue', 'builds', 'images', 'health'].map(name => part(name, cluster[name])),
-      part('builds-note', cluster.buildsNote), part('statistics', statistics), part('misses', misses),
+      part('load', cluster.headline), part('queue', cluster.queue), part('health', cluster.health),
     ],
+    home: () => [
+      ...['headline', 'builds', 'projects', 'images'].map(name => part(name, cluster[name])),
+      part('builds-note', cluster.buildsNote), part('statistics', statistics), part('misses', () => answers.repeats()),
+    ],
+    project: () => [part('project', () => project(route[1], route[2]))],
+    usage: () => [part('usage', () => usage(route[1]))],
   }[view]()];
   todo = [];
   for (const draw of parts) draw();
@@ -129,7 +143,7 @@ const actions = {
   span(value) { lanes.view.span = Number(value); },
   open(name) { if (!cluster.opened.delete(name)) cluster.opened.add(name); },
   trace() { save(new Blob([JSON.stringify(trace(find(route[1])))], {type: 'application/json'}), `${route[1]}.trace.json`); },
-  async log(path) { await get(path, null).then(answer => answer.text()).then(text => save(new Blob([text.replaceAll('\0', '')]), `${route[1]}.${route[2]}.log`), () => {}); },
+  async log(path) { await get(path, null).then(answer => answer.text()).then(text => save(new Blob([text.replaceAll('\0', '')]), `${[route[1], path.split('step=')[1]].filter(Boolean).join('.')}.log`), () => {}); },
 };
 addEventListener('click', ({target}) => {
   const data = target.closest?.('button')?.dataset;
@@ -143,7 +157,8 @@ addEventListener('change', ({target}) => {
 });
 addEventListener('keydown', ({target, key}) => { if (target.id === 'device-code' && key === 'Enter') actions.approve(); });
 element('filters').addEventListener('input', () => {
-  Object.assign(cluster.filter, {words: element('search').value.toLowerCase().split(/\s+/).filter(Boolean), state: element('state').value});
+  const text = element('search').value.trim();
+  Object.assign(cluster.filter, {text, typedAt: Date.now(), words: text.toLowerCase().split(/\s+/).filter(Boolean), state: element('state').value});
   isChanged = true;
 });
 // Another token may have another scope, so the page starts from scratch.

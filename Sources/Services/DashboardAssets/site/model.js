@@ -189,10 +189,14 @@ export function allBuilds() {
 }
 
 const queries = new Map(), queriesMax = 64;
+// A page that is opened again shows its last answer only until the next one has arrived.
+export function refreshTrends() {
+  for (const [path, entry] of queries) if (/^live\/(project|usage)\?/.test(path) && entry.fetchAt < Infinity) entry.fetchAt = 0;
+}
 export const whyPath = (ref, digest = '') => `live/why?build=${encodeURIComponent(ref)}&step=${encodeURIComponent(digest)}`;
 // Returns {answer} or {error} for a path with JSON, or undefined until it has arrived. An error is retried, because a record is
-// written shortly after its build ends. The answer about a build that `isRunning` is fetched again too.
-export function query(path, {isRunning = false, retries = true} = {}) {
+// written shortly after its build ends. The answer about a build that `isRunning` is fetched again too, and any other after `ttl`.
+export function query(path, {isRunning = false, retries = true, ttl = Infinity} = {}) {
   const entry = queries.get(path) ?? {fetchAt: 0};
   queries.delete(path);
   if (queries.set(path, entry).size > queriesMax) queries.delete(queries.keys().next().value);
@@ -200,7 +204,7 @@ export function query(path, {isRunning = false, retries = true} = {}) {
     entry.fetchAt = Infinity;
     get(path).then(async answer => answer.ok ? {answer: await answer.json()} : {error: (await answer.text()).trim()})
       .catch(() => ({error: 'The node does not respond.'})).then(result => {
-        Object.assign(entry, {result, fetchAt: isRunning || (result.error && retries) ? Date.now() + 3e3 : Infinity});
+        Object.assign(entry, {result, fetchAt: isRunning || (result.error && retries) ? Date.now() + 3e3 : Date.now() + ttl});
         model.onChange();
       });
   }

@@ -1,15 +1,14 @@
-// What the history has measured: hit rate, build time, queue time and failures, and the cache misses that cost most.
+// What the history has measured: hit rate, build time, queue time and failures.
 
-import {allBuilds, model, now, query, whyPath} from './model.js';
-import {buildLink, buildState, count, duration, h, moment, parts, sum, tile, title} from './format.js';
+import {percent} from './chart.js';
+import {allBuilds, model, now} from './model.js';
+import {buildState, count, duration, h, moment, sum, tile} from './format.js';
 
-// The number of bars of a tile, of listed steps, and of each step's newest misses whose causes are looked up.
-const barCount = 24, stepsMax = 5, causesMax = 3;
+// The number of bars of a tile.
+const barCount = 24;
 
 const quantile = (values, share) => values.sort((a, b) => a - b)[Math.ceil(values.length * share) - 1];
 const median = values => (quantile(values, 0.5) - quantile(values.map(value => -value), 0.5)) / 2;
-const percent = share => `${Math.round(100 * share)} %`;
-// Version 0.2.0 has recorded no measurements.
 const measured = builds => builds.map(build => build.measured).filter(Boolean);
 const hits = builds => sum(measured(builds), build => build.hits);
 
@@ -32,51 +31,14 @@ function tiles(builds, since) {
   });
 }
 
-// Steps are the same if their builds have one name, and they have the same stage and command.
-function costliest(builds) {
-  const steps = new Map();
-  for (const build of builds) {
-    for (const miss of build.measured?.longest ?? []) {
-      const {stage, command} = parts(miss), key = `${build.name} ${stage.replace(/ ?\d+\/\d+$/, '')} ${command}`;
-      const step = steps.get(key) ?? steps.set(key, {command, time: 0, misses: []}).get(key);
-      step.time += miss.time;
-      step.misses.push({build, digest: miss.digest});
-    }
-  }
-  return [...steps.values()].sort((a, b) => b.time - a.time).slice(0, stepsMax);
-}
-
 let known = {};
 function current() {
   allBuilds();
   if (known.list === model.newest) return known;
   const builds = model.newest.filter(build => build.end).sort((a, b) => b.end - a.end), since = builds.at(-1)?.end;
-  return known = {list: model.newest, builds, since, tiles: builds.length && tiles(builds, since), steps: costliest(builds)};
+  return known = {list: model.newest, builds, since, tiles: builds.length && tiles(builds, since)};
 }
 
 export const statistics = () => current().builds.length && [
   h('div.tiles', known.tiles), h('p.hint', `The last ${count(known.builds.length, 'finished build')}, since ${moment(known.since, now())}. The bars show the course over that time.`),
 ];
-
-const commonest = (things, key) => things.map(thing => things.filter(other => key(other) === key(thing))).sort((a, b) => b.length - a.length)[0];
-
-// A query reads several records, so the page makes one at a time.
-function usualCause(step, turn) {
-  const reasons = [];
-  for (const {build, digest} of step.misses.slice(0, causesMax)) {
-    const result = turn.isTaken ? undefined : query(whyPath(build.ref, digest), {retries: false});
-    turn.isTaken ||= !result;
-    if (result?.answer?.steps?.[0]?.reasons) reasons.push(result.answer.steps[0].reasons[0]);
-  }
-  if (!reasons.length) return turn.isTaken ? 'looking for the cause…' : 'the history has no cause';
-  const ofKind = commonest(reasons, reason => reason.kind), [reason] = commonest(ofKind, other => other.subject);
-  return reason.text + (reason.origin ? `, at ${reason.origin}` : '') + (reasons.length > 1 ? ` (such a cause in ${ofKind.length} of its last ${reasons.length} misses)` : '');
-}
-
-export function misses() {
-  const turn = {};
-  const row = step => h('a.row', {href: buildLink(step.misses[0].build.ref, step.misses[0].digest.slice('sha256:'.length).slice(0, 12))},
-    h('span.main', h('code', step.command), h('small', `${title(step.misses[0].build)}: ${usualCause(step, turn)}`)),
-    h('span.side', h('b', duration(step.time)), h('small', `in ${count(step.misses.length, 'run')}`)));
-  return current().steps.length && [h('div.title', h('h2', 'Cache misses that cost most')), h('div.rows', known.steps.map(row))];
-}

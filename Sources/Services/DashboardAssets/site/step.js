@@ -1,33 +1,9 @@
 // The panel of one step: its placement, the cause of its cache miss, and its output.
 
 import {shortage, took, words} from './graph.js';
-import {model, partner, query, read, report, whyPath} from './model.js';
+import {closeLog, output} from './log.js';
+import {partner, query, report, whyPath} from './model.js';
 import {badge, buildLink, duration, h, size, title} from './format.js';
-
-// The number of log characters that the page keeps. The download beside the log has all of it.
-const logMax = 60e3;
-let log = {};
-
-export function closeLog() {
-  log.stop?.abort();
-  log = {};
-}
-
-function openLog(path, id) {
-  if (log.id === id && !(Date.now() > log.retryAt)) return;
-  closeLog();
-  const own = log = {id, text: '', stop: new AbortController()};
-  read(path, own.stop.signal, 30e3, text => {
-    own.text += text;
-    if (own.text.length > logMax) Object.assign(own, {text: own.text.slice(-logMax), isCut: true});
-    own.shown = undefined;
-    model.onChange();
-  }).catch(() => { own.retryAt = Date.now() + 3e3; }).then(() => { own.isOver = true; model.onChange(); });
-}
-
-// Removes terminal control sequences. Of a line that was overwritten, keeps the last text.
-const plain = text => text.replace(/\x1b\[[0-?]*[ -/]*[@-~]|[\0-\x08\x0b\x0c\x0e-\x1f\x7f]/g, '').split('\n')
-  .map(line => line.split('\r').findLast(Boolean) ?? '').join('\n');
 
 function whyHere(step, build) {
   const other = partner(step, build), node = step.node ?? build.home;
@@ -78,9 +54,18 @@ export function transfers(bytes) {
   ].filter(([value]) => value > 0).map(([value, words]) => `${size(Number(value))} ${words}`);
 }
 
+const reported = (step, build) => report(build)?.answer?.vertices?.find(other => other.digest?.startsWith(`sha256:${step.id}`));
+
+// What a running step does, by which a slow one differs from one that hangs.
+function activity(step, build) {
+  const {running} = !step.end && reported(step, build) || {};
+  return running && h('p.activity', [running.programs?.join(', '), `${(running.cpus ?? 0).toFixed(1)} CPUs`, `${size(Number(running.memoryBytes ?? 0))} of memory`,
+    `no output for ${duration(1e3 * (running.silentSeconds ?? 0))}`].filter(Boolean).join(' · '));
+}
+
 // Each start of the step's process, with its cause and its cache mounts.
 function starts(step, build) {
-  const vertex = report(build)?.answer?.vertices?.find(other => other.digest?.startsWith(`sha256:${step.id}`)), all = vertex?.starts ?? [];
+  const vertex = reported(step, build), all = vertex?.starts ?? [];
   const moved = vertex ? transfers(vertex) : [];
   return [
     (all.length > 1 || all[0]?.cacheMounts) && [h('h3', 'Starts'),
@@ -91,24 +76,21 @@ function starts(step, build) {
 
 export function stepPanel(step, build) {
   if (!step) {
-    closeLog();
+    closeLog('step');
     return h('p.empty', 'Choose a step to see its output, why it ran where it did, and why it was not cached.');
   }
-  const path = `live/log?build=${encodeURIComponent(build.ref)}&step=${encodeURIComponent(step.id)}`;
-  openLog(path, `${path} ${build.start}`);
+  const [download, text] = output(build, step);
   const facts = [
     step.start && `${step.end ? 'took' : 'so far'} ${duration(took(step, build))}`, !step.end && step.expected && `usually ${duration(step.expected)}`,
     step.start - step.queued >= 100 && `waited ${duration(step.start - step.queued)}`, step.cpu && `${duration(step.cpu)} of CPU time`,
     step.memory && `${size(step.memory)} of memory`, shortage(step), step.wait,
   ];
   const hasRun = ['queued', 'running', 'ran', 'failed', 'shared', 'cancelled'].includes(step.state) && step.kind !== 'other';
-  log.shown ??= plain(log.text);
   return [
     h('div.title', badge(step.state, words(step, build)), location.hash.endsWith(step.id) && h('a.close', {'href': buildLink(build.ref), 'aria-label': 'Close'}, '✕')),
     h('div.inside',
-      h('code.name', step.name), h('p.hint', facts.filter(Boolean).join(' · ')), h('p.error', step.error),
-      h('div.title', h('h3', 'Output'), h('button.hint', {'data-action': 'log', 'data-value': path, 'disabled': !build.end}, `${log.isCut ? 'truncated; ' : ''}download${build.end ? '' : ' when the build has ended'}`)),
-      h('div.log', {tabindex: 0}, h('pre', log.shown || (log.retryAt ? 'The output is currently unavailable.' : step.end && (log.isOver || !build.end) ? 'No output.' : '…'))),
+      h('code.name', step.name), h('p.hint', facts.filter(Boolean).join(' · ')), h('p.error', step.error), activity(step, build),
+      h('div.title', h('h3', 'Output'), download), text,
       h('h3', 'Why here'), whyHere(step, build), starts(step, build),
       hasRun && [h('h3', 'Why not cached'), whyNotCached(step, build)]),
   ];

@@ -91,6 +91,7 @@ package final class RegistryImageSource: Sendable {
 
     /// Whether a client without any credentials can pull an image, or once could; `reference` has its digest.
     package func isPublic(_ reference: Reference, in scope: CacheScope) async -> Bool {
+        guard !saved.isOwn(host: reference.host) else { return false }
         let anonymous = ResolutionCache.Client(credentialHashes: [], scope: scope, hasNodeCredentials: false)
         if await resolutions.known(reference, to: anonymous) != nil { return true }
         let repository = registry.repository(of: reference, credentials: NoCredentials(scope: scope))
