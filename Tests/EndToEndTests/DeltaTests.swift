@@ -53,6 +53,16 @@ extension EndToEnd {
             }
         }
 
+        @Test func `sizes, differences and waste equal those of the unpacked images`() async throws {
+            try await ProxySandbox.with(["a"]) { sandbox in
+                let script = URL(filePath: #filePath + "/../../System/Delta/answers.py").standardized.path
+                let seed = ProcessInfo.processInfo.environment["PEERBUILD_TEST_SEED"] ?? "1"
+                let arguments = [try TestNode.binary(), try sandbox.cluster["a"].address, sandbox.base, seed, "1"]
+                let result = try await sandbox.workspace.start(["python3", "-B", script] + arguments).end(within: 300)
+                #expect(result.output.contains("6 images with equal answers"), "\(result)")
+            }
+        }
+
         @Test func `the history counts the warning of an export, once for all platforms`() async throws {
             try await ProxySandbox.with(["a"]) { sandbox in
                 let node: TestNode = try sandbox.cluster["a"]

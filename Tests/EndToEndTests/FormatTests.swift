@@ -5,7 +5,7 @@ internal import Testing
 private struct FormatSample {
     static let directory = URL(filePath: #filePath).deletingLastPathComponent().path + "/../Formats"
     /// Every release whose formats must stay readable; see docs/reference/support.md.
-    static let versions = ["0.2.0", "0.3.0"]
+    static let versions = ["0.2.0", "0.3.0", "0.4.0"]
 
     let workspace: Workspace
 
@@ -62,6 +62,7 @@ extension EndToEnd {
                 let logs = try await node.command(["history", "logs", sample.expected("reference")])
                 #expect(try (logs.output + logs.errors).contains(sample.expected("cached")), "\(logs)")
                 try await sample.check(at: node)
+                #expect(try await node.settings() == (try? sample.expected("settings")) ?? "")
             }
         }
 

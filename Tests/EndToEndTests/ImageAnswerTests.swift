@@ -1,5 +1,6 @@
 internal import Foundation
 internal import RegistryFixtures
+internal import RemoteCache
 internal import Testing
 
 extension EndToEnd {
@@ -163,6 +164,32 @@ extension EndToEnd {
                     #expect(result.status == 0, "\(result)")
                 }
                 #expect(try await listed("image==\(name):1").isEmpty)
+            }
+        }
+
+        @Test(.enabled(if: TestBucket.Server.minio.executable != nil))
+        func `the bucket gives the summaries back to a pool that has lost its disks`() async throws {
+            try await TestBucket.with { bucket in
+                let workspace = bucket.workspace
+                // The bucket keeps no record under these limits.
+                let environment = bucket.environment.merging(["PEERBUILD_HISTORY_MAX_AGE": "0s"]) { $1 }
+                let context = try workspace.context("FROM scratch\nCOPY Dockerfile /")
+                for (number, name) in ["a", "b", "c"].enumerated() {
+                    let node = try TestNode(name, in: workspace, keyFile: nil, environment: environment)
+                    try await node.start()
+                    try await eventually("\(name) has the builds of the nodes before it") {
+                        try await node.command(["history", "ls", "--filter", "image==marker", "--format", "json"])
+                            .output
+                            .split(separator: "\n").count == number
+                    }
+                    #expect(
+                        try await node.command(["build", context, "-t", "marker:" + name, "-o", "type=image"]).status
+                            == 0)
+                    try await node.stop()
+                }
+                let days = try await bucket.objects().filter { $0.name.hasPrefix("summaries/") }
+                #expect((1...Set(days.map { $0.name.prefix { $0 != "." } }).count).contains(days.count))
+                for day in days { #expect(try await !bucket.read(day).contains(Array("marker".utf8))) }
             }
         }
 

@@ -80,6 +80,18 @@ import Testing
         }
     }
 
+    @Test func `the summaries that a release has stored are read`() throws {
+        try withStores { _, _, root in
+            let sample = URL(filePath: #filePath + "/../../Formats/0.4.0.tar.gz").standardized.path
+            try Process.run(URL(filePath: "/bin/tar"), arguments: ["-xf", sample, "-C", root]).waitUntilExit()
+            let store = SummaryStore(path: root + "/root/history/summaries.sqlite", logger: Logger(label: "test"))
+            let reference = try String(contentsOfFile: root + "/expected/reference", encoding: .utf8)
+            #expect(try store.builds(.reference(reference), for: .unrestricted).map(\.summary.tags) == [["sample:1"]])
+            let project = BuildProject(scope: .root, name: "context (refreshed)")
+            #expect(try store.measurements(of: project, since: 0, for: .unrestricted)[project]?.count == 2)
+        }
+    }
+
     @Test func `a corrupt file is set aside`() throws {
         try withStores { store, _, root in
             try Data(repeating: 7, count: 9_000).write(to: URL(fileURLWithPath: root + "/a"))

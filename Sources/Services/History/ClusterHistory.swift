@@ -50,13 +50,14 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
     /// `readDocument` reads the manifests of exported images from whichever node built them.
     package init(
         store: HistoryStore, own: LocalCoordinator, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger,
-        bucket: (any CacheBucket)? = nil, readDocument: @escaping DocumentReader
+        bucket: (any CacheBucket)? = nil, summaryFolder: (any BucketFolder)? = nil,
+        readDocument: @escaping DocumentReader
     ) {
         archive = bucket.map { BucketHistory($0, store: store) }
         self.store = store
         self.own = own
         peers = HistoryClient(dialer: dialer)
-        summaries = SummaryReplication(of: store, dialer: dialer, logger: logger)
+        summaries = SummaryReplication(of: store, dialer: dialer, bucket: summaryFolder, logger: logger)
         server = HistoryServer(store: store, own: own)
         list = ClusterSummaries(store: store, peers: peers, jobs: jobs)
         self.readDocument = readDocument

@@ -95,7 +95,7 @@ with Browser() as page:
         page.see("#step .name", "RUN rm /download")
         assert own[2] in page.value("location.hash")
         for part, text in [(".facts", "cart:2"), (".facts", "sha256:"), ("#sizes", "+3.0 MB"), ("#difference", "/model"),
-                           ("#waste", "deleted by"), ("#warnings", "FromAsCasing"), ("#dockerfile", "COPY size /"),
+                           ("#why", "in 2 steps"), ("#waste", "deleted by"), ("#warnings", "FromAsCasing"), ("#dockerfile", "COPY size /"),
                            ("#log pre", "wrote-3000000"), ("#log pre", "CACHED"), ("#step pre", "wrote-3000000")]:
             page.see(part, text)
         check("build")

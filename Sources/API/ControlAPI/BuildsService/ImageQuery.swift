@@ -58,6 +58,11 @@ struct ImageQuery: Sendable {
 
     func waste(_ request: Peerbuild_V1_WasteRequest) async throws -> Peerbuild_V1_WasteResponse {
         let image: Image = try await image(of: request.ref, platform: request.platform)
+        guard !image.build.record.exportsDelta else {
+            throw RPCError(
+                code: .failedPrecondition,
+                message: "a delta export keeps layers of earlier builds; read the image with `peerbuild waste --pull`")
+        }
         let layers: [LayerFiles?] = await files(of: image)
         let skipped: Int = min(layers.prefix { $0 == nil }.count, max(0, layers.count - 1))
         let tree: ImageFiles = try await tree(layers, of: image, skipping: skipped)

@@ -39,8 +39,7 @@ extension BuildSummary {
             cacheBytes += step.layers.reduce(0) { $0 + $1.bytes }
         }
         imageBytes = layers.reduce(0) { $0 &+ $1.size }
-        let isDelta: Bool = record.exporters.contains { $0.attrs["delta"] != nil }
-        steps = Self.steps(of: report, exported: isDelta ? [] : layers)
+        steps = Self.steps(of: report, exported: record.exportsDelta ? [] : layers)
     }
 
     private static func steps(of report: BuildReport, exported: [Descriptor]) -> [Step] {
@@ -123,6 +122,9 @@ extension BuildReport {
 }
 
 extension Moby_Buildkit_V1_BuildHistoryRecord {
+    /// Whether an image may have the layers of an earlier one, instead of those of the steps.
+    var exportsDelta: Bool { exporters.contains { $0.attrs["delta"] ?? "false" != "false" } }
+
     /// The names of its images, each with a tag.
     var tags: [String] {
         let names: [Substring] = exporters.compactMap { $0.attrs["name"] }.flatMap { $0.split(separator: ",") }

@@ -1,4 +1,5 @@
 internal import Authorization
+internal import Bucket
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -96,7 +97,8 @@ struct BuildParts: Sendable {
         }
         let own = LocalCoordinator(builds: base.settings.process.runningBuilds)
         return ClusterHistory(
-            store: store, own: own, dialer: base.cluster, jobs: base.jobs, logger: base.logger, bucket: blobs.bucket
+            store: store, own: own, dialer: base.cluster, jobs: base.jobs, logger: base.logger, bucket: blobs.bucket,
+            summaryFolder: try cache.bucket?.folder("summaries")
         ) { document, holders in
             let use = stores.blobs.lease()
             defer { use.end() }

@@ -36,7 +36,7 @@ final class IndexStore: Sendable {
     let hasResponded = Promise<Void>()
     private let objects: ObjectStore
     private let tables: TableStore
-    private let key: BucketKey
+    let key: BucketKey
     private let recentBytesMax: Int64
     private let maps: ReplicatedMaps
     private let state = Mutex(State())

@@ -58,10 +58,10 @@ function totals(answer) {
 // The output of `peerbuild why`.
 export function why(build) {
   const answer = build.end && query(whyPath(build.ref))?.answer;
-  return answer?.steps && [
-    h('div.title', h('h2', 'Cache misses'), h('span.hint', answer.stepsLeftOut && `${count(answer.stepsLeftOut, 'more step')}: choose one in the graph`)),
-    h('div.rows', answer.steps.map(step => h('div.row', h('span.main',
-      h('a.line', {href: buildLink(build.ref, step.digest.slice('sha256:'.length).slice(0, 12))}, h('code', step.name)), causes(step, build))))),
+  return answer?.causes && [
+    h('div.title', h('h2', 'Why steps ran')),
+    answer.causes.map(cause => h('div.row', h('span.main', causes(cause, build), h('code', cause.steps?.[0])),
+      h('span.side', h('b', duration(1e3 * (cause.seconds ?? 0))), h('small', `in ${count(cause.stepCount, 'step')}`)))),
   ];
 }
 

@@ -1,4 +1,5 @@
 package import Cluster
+internal import ClusterCache
 package import ClusterModel
 internal import ContentStore
 package import Gossip
@@ -11,7 +12,7 @@ internal import Tasks
 /// Gives every node the summaries of all builds, so that a query reads one disk and no node's loss matters.
 ///
 /// A node takes the summaries of its own records and replicas. Once a minute it compares each day with one random
-/// peer, and fetches what it lacks.
+/// peer, and fetches what it lacks. One node a minute, on average, does so with the cache bucket too.
 package final class SummaryReplication: NodeComponent {
     private typealias Request = Peerbuild_Peer_V1_SummaryRequest
     private typealias Response = Peerbuild_Peer_V1_SummaryResponse
@@ -19,19 +20,22 @@ package final class SummaryReplication: NodeComponent {
     private static let service: PeerService = PeerService("build-summaries", priority: .prefetch)
     private static let interval: Duration = .seconds(60)
     private static let timeout: Duration = .seconds(30)
+    private static let stopTimeout: Duration = .seconds(5)
     private static let rowsMax: Int = 1_024
     private static let versionsMax: Int = 16_384
 
     let store: SummaryStore
     private let records: HistoryStore
     private let dialer: any PeerDialer
+    private let bucket: BucketSummaries?
     private let logger: Logger
     private let count: Atomic<Int> = Atomic(0)
     private let hasPeer: Promise<Void> = Promise()
     /// Held while summaries are neither with the records nor in the store.
     private let collecting: Mutex<Void> = Mutex(())
 
-    init(of records: HistoryStore, dialer: any PeerDialer, logger: Logger) {
+    init(of records: HistoryStore, dialer: any PeerDialer, bucket: (any BucketFolder)?, logger: Logger) {
+        self.bucket = records.limits.keepsSummaries ? bucket.map(BucketSummaries.init) : nil
         store = SummaryStore(path: records.blobs.root + "/summaries.sqlite", logger: logger)
         self.records = records
         self.dialer = dialer
@@ -46,20 +50,33 @@ package final class SummaryReplication: NodeComponent {
 
     package func run() async {
         await maintain()
+        await exchangeWithBucket()
         // A new node does not wait for the interval, because the nodes that it replaces may leave soon.
         _ = try? await withTimeout(Self.interval) { [hasPeer] in try await hasPeer.value }
         while !Task.isCancelled {
-            if let peer = dialer.livePeerIDs.randomElement() {
+            if records.limits.keepsSummaries, let peer = dialer.livePeerIDs.randomElement() {
                 do { try await fetch(from: peer) } catch {
                     logger.debug("cannot fetch summaries of builds", metadata: ["error": "\(error)"])
                 }
             }
             await maintain()
+            if bucket?.hasRead == false || Int.random(in: 0...dialer.livePeerIDs.count) == 0 {
+                await exchangeWithBucket()
+            }
             try? await Task.sleep(for: Self.interval)
         }
     }
 
-    package func stop(leaving: Bool) async { _ = try? await using { _ in } }
+    package func stop(leaving: Bool) async {
+        _ = try? await using { _ in }
+        _ = try? await withTimeout(Self.stopTimeout) { await self.exchangeWithBucket() }
+    }
+
+    private func exchangeWithBucket() async {
+        do { try await bucket?.exchange(with: self) } catch {
+            logger.debug("cannot keep summaries of builds in the bucket", metadata: ["error": "\(error)"])
+        }
+    }
 
     package var stateUsage: [StateLimit: Int] { [.buildSummaries: count.load(ordering: .relaxed)] }
 
