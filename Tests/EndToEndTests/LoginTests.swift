@@ -70,6 +70,70 @@ extension EndToEnd {
             }
         }
 
+        /// Writes a job's token, and returns the flags with which it logs in.
+        private static func login(
+            _ event: String, of branch: String, from issuer: LoopbackHTTPServer, at port: some BinaryInteger,
+            in workspace: Workspace
+        ) async throws -> [String] {
+            let payload = """
+                {"iss":"http://\(issuer.host)","aud":"peerbuild","repository":"acme/shop","repository_id":"1",\
+                "event_name":"\(event)","ref":"refs/heads/\(branch)","run_id":"9",\
+                "exp":\(Int(Date().timeIntervalSince1970) + 300)}
+                """
+            let token = try await workspace.check([
+                "sh", "-c", signScript, "-", #"{"alg":"RS256","kid":"1"}"#, payload, workspace.path + "/issuer.key",
+            ])
+            return ["--login", "https://127.0.0.1:\(port)", "--token-file", try workspace.write(token, to: "token")]
+        }
+
+        @Test(arguments: [true, false])
+        func `main runs no step of its merge queue again, only if the rule trusts that`(isTrusted: Bool) async throws {
+            try await withWorkspace { workspace in
+                let issuer = try await Self.startIssuer(in: workspace)
+                defer { Task { try? await issuer.stop() } }
+                let (peerbuild, path) = (try TestNode.binary(), workspace.path)
+                try await workspace.check([peerbuild, "cert", "init", "127.0.0.1", "--ca-dir", path + "/ca"])
+                let rules = try workspace.write(
+                    """
+                    login.ca-key = "\(path)/ca/ca-key.pem"
+                    [[login.rule]]
+                    claims = { repository_id = "1", branch = "main" }
+                    issuer = "http://\(issuer.host)"
+                    provider = "github"
+                    scope = "shop/main"
+                    token-file = "\(try workspace.write("node-token\n", to: "node-token"))"
+                    trusted-events = [\(isTrusted ? "'merge_group'" : "")]
+                    """, to: "rules.toml")
+                let (base, key) = (
+                    try await BaseImage.make(in: workspace), try await TestCluster.writeKey(in: workspace)
+                )
+                let context = try workspace.context("FROM base\nRUN cat /proc/sys/kernel/random/uuid >/id")
+                var (nodes, digests) = ([TestNode](), Set<String>())
+                for (event, branch) in [("merge_group", "gh-readonly-queue/main/pr-7-9f"), ("push", "main")] {
+                    let (port, address) = (
+                        try DockerRegistry.freePort(), "tcp://127.0.0.1:\(try DockerRegistry.freePort())"
+                    )
+                    let seed = try await nodes.first?.peerAddress()
+                    let node = try TestNode(
+                        "node\(nodes.count)", in: workspace, join: seed.map { [$0] } ?? [], keyFile: key,
+                        more: Self.flags(path + "/ca/node") + [
+                            "--addr", address, "--http", "0.0.0.0:\(port)", "--config", rules,
+                        ])
+                    try await node.start()
+                    nodes.append(node)
+                    try await node.waitForMember("node0", "alive", within: 60)
+                    let login = try await Self.login(event, of: branch, from: issuer, at: port, in: workspace)
+                    try await workspace.check(
+                        [peerbuild, "build", context, "--addr", address, "--tlscacert", path + "/ca/ca.pem"] + login + [
+                            "--build-context", base.argument, "-o", "type=image", "--provenance=false", "--iidfile",
+                            path + "/id",
+                        ])
+                    digests.insert(try workspace.text(of: path + "/id"))
+                }
+                #expect(digests.count == (isTrusted ? 1 : 2))
+            }
+        }
+
         @Test func `the proxy of a job renews its login with the current token`() async throws {
             try await withWorkspace { workspace in
                 let issuer = try await Self.startIssuer(in: workspace)
@@ -98,17 +162,7 @@ extension EndToEnd {
                     .start()
                 var proxy: Command?
                 for branch in ["first", "second"] {
-                    let payload = """
-                        {"iss":"http://\(issuer.host)","aud":"peerbuild","repository":"acme/shop","repository_id":"1",\
-                        "event_name":"push","ref":"refs/heads/\(branch)","run_id":"9",\
-                        "exp":\(Int(Date().timeIntervalSince1970) + 300)}
-                        """
-                    let token = try await workspace.check([
-                        "sh", "-c", Self.signScript, "-", #"{"alg":"RS256","kid":"1"}"#, payload, path + "/issuer.key",
-                    ])
-                    let login = [
-                        "--login", "https://127.0.0.1:\(port)", "--token-file", try workspace.write(token, to: "token"),
-                    ]
+                    let login = try await Self.login("push", of: branch, from: issuer, at: port, in: workspace)
                     let authority = try Data(contentsOf: URL(filePath: path + "/ca/ca.pem")).base64EncodedString()
                     proxy =
                         try proxy

@@ -32,14 +32,8 @@ package struct RepeatedOutput: Sendable {
             most = child
         }
         var caches: [ArraySlice<UInt8>: Int64] = [:]
-        var last: ArraySlice<UInt8>?
         for (path, bytes) in repeated {
-            if last.map(path.bytes.starts(with:)) != true {
-                last = Self.cacheNames.compactMap { path.bytes.firstRange(of: $0)?.upperBound }.min().map {
-                    path.bytes[..<$0]
-                }
-            }
-            if let last { caches[last, default: 0] += bytes }
+            if let cache = Self.cacheDirectory(of: path.bytes) { caches[cache, default: 0] += bytes }
         }
         func text(_ path: ArraySlice<UInt8>) -> String {
             String(decoding: path.count > 1 ? path.dropLast() : path, as: UTF8.self)
@@ -48,6 +42,16 @@ package struct RepeatedOutput: Sendable {
         files = repeated.count
         directory = total > 0 ? text(FileGroup.directory(of: most)) : nil
         cacheDirectories = caches.filter { $0.value > total / Self.parts }.keys.map(text).sorted()
+    }
+
+    /// Returns the path up to the end of its first cache directory, with the slash.
+    private static func cacheDirectory(of path: [UInt8]) -> ArraySlice<UInt8>? {
+        for start in path.indices where path[start] == UInt8(ascii: "/") {
+            if let name = cacheNames.first(where: { path[start...].starts(with: $0) }) {
+                return path[..<(start + name.count)]
+            }
+        }
+        return nil
     }
 }
 
