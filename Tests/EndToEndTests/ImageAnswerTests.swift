@@ -87,6 +87,20 @@ extension EndToEnd {
                     try workspace.context(stages, ["d/a": "same", "d/b": "same"]), base: cluster.base,
                     ["--push", "-t", name + ":3"])
                 #expect(try await output("waste", name + ":3").contains(/d\/a, written by .*--from=first/))
+                #expect(repeats.contains("usual cause: at [4/6] COPY . src, "), "\(repeats)")
+
+                // A new step downloads what the next one deletes, and another step is gone.
+                let changed = Self.dockerfile.replacing(
+                    "COPY --link Dockerfile /", with: "RUN head -c 800000 /dev/zero >big"
+                )
+                .replacing("rm download", with: "rm big download")
+                try workspace.write(changed, to: "\(context.dropFirst(workspace.path.count))/Dockerfile")
+                try await a.mustBuild(
+                    context, base: cluster.base, ["--build-arg", "SIZE=1", "--push", "-t", name + ":4"])
+                let grown = try await output("explain") + output("diff", name + ":2", name + ":4")
+                #expect(
+                    grown.contains(/800\.0kB +\+800\.0kB/) && grown.contains("only the previous build had"), "\(grown)")
+                #expect(grown.contains("also have 800.0kB more in files that later steps delete"), "\(grown)")
                 #expect(try await b.command(["waste", "nothing"]).errors.contains("peerbuild history ls"))
             }
         }
@@ -212,7 +226,8 @@ extension EndToEnd {
                     return explained.contains(/state: (sh, )?sleep; 0\.0 CPUs, .* ago: begun-2/)
                 }
                 #expect(!explained.contains("sleep 601"))
-                #expect(try await a.command(["cancel", reference]).status == 0)
+                #expect(try await a.command(["history", "ls", "--filter", "status==done"]).status == 64)
+                #expect(try await a.command(["cancel", String(reference.prefix(8))]).status == 0)
                 #expect(try await build.end().errors.contains("`peerbuild cancel` by uid:0"))
             }
         }

@@ -124,7 +124,10 @@ extension EndToEnd {
                     try await node.waitForMember("node0", "alive", within: 60)
                     let login = try await Self.login(event, of: branch, from: issuer, at: port, in: workspace)
                     try await workspace.check(
-                        [peerbuild, "build", context, "--addr", address, "--tlscacert", path + "/ca/ca.pem"] + login + [
+                        [peerbuild, "login", "--tlscacert", path + "/ca/ca.pem", "--out", "\(path)/\(event)"]
+                            + login.dropFirst())
+                    try await workspace.check(
+                        [peerbuild, "build", context, "--addr", address] + Self.flags("\(path)/\(event)") + [
                             "--build-context", base.argument, "-o", "type=image", "--provenance=false", "--iidfile",
                             path + "/id",
                         ])

@@ -9,12 +9,16 @@ struct AttachCommand: AsyncParsableCommand {
 
     @OptionGroup var node: ConnectionFlags
     @Option(help: "Set the type of progress output") var progress: ProgressMode?
-    @Argument(help: "Reference of the build") var build: String
+    @Argument(help: "Reference of the build, or its start") var build: String
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
         let choice = try await node.resolve(environment: environment)
         let (addresses, tls) = (choice.addresses, choice.tls)
+        // If no node answers, following the build says so.
+        let build: String =
+            (try? await node.withNode { try await HistoryCommand.randomReference(startingWith: self.build, at: $0) })
+            ?? build
         let runner = BuildRunner(node: node, environment: environment, progress: progress)
         let result = await runner.withProgress(then: {}) { [build] display in
             do {

@@ -10,11 +10,14 @@ struct CancelCommand: AsyncParsableCommand {
         commandName: "cancel", abstract: "Cancel a build on any node")
 
     @OptionGroup var node: ConnectionFlags
-    @Argument(help: "Reference of the build") var build: String
+    @Argument(help: "Reference of the build, or its start") var build: String
 
     func run() async throws {
-        let request = Peerbuild_V1_CancelRequest.with { $0.ref = build }
-        _ = try await node.call("cancel") { try await $0.builds.cancel(request, options: $1) }
-        Terminal.printError("peerbuild: cancelled build \(build)")
+        let whole: String = try await node.call("cancel") { connection, options in
+            let whole: String = try await HistoryCommand.randomReference(startingWith: build, at: connection)
+            _ = try await connection.builds.cancel(.with { $0.ref = whole }, options: options)
+            return whole
+        }
+        Terminal.printError("peerbuild: cancelled build \(whole)")
     }
 }

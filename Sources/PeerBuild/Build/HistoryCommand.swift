@@ -61,6 +61,13 @@ struct HistoryCommand: ParsableCommand {
         return found.first ?? text
     }
 
+    /// Like `reference(startingWith:)`, but completes only to a random reference, so that `job-1` never names `job-12`.
+    static func randomReference(startingWith text: String, at connection: NodeConnection) async throws -> String {
+        guard text.wholeMatch(of: /[a-z0-9]{4,24}/) != nil else { return text }
+        let whole: String = try await reference(startingWith: text, at: connection)
+        return whole.wholeMatch(of: /[a-z0-9]{25}/) == nil ? text : whole
+    }
+
     private static func record(of build: String?, at connection: NodeConnection) async throws -> Record {
         // An empty value, as from an unset shell variable, must not select another build.
         guard build != "" else { throw CommandError(usage: "the reference of the build is empty") }
@@ -83,6 +90,11 @@ struct HistoryCommand: ParsableCommand {
 
         func validate() throws {
             if limit < 1 { throw ValidationError("--limit must be at least 1") }
+            for term in filter.flatMap({ $0.matches(of: /(?:^|,)status[=!]=(\w+)/) })
+            where !["running", "completed", "error", "canceled"].contains(term.1) {
+                throw ValidationError(
+                    "--filter: no build has the status \(term.1); use running, completed, error or canceled")
+            }
         }
 
         func run() async throws {

@@ -38,7 +38,7 @@ enum RepeatsReport {
                 "later steps that read the directory need the mount too"
                     + (step.exported ? ", and the image will no longer have it" : ""))
         } else if output.repeatedBytes > 0 {
-            lines.append("see \"Avoid repeated work\" in the manual")
+            lines.append("the manual has remedies in how-to/build/repeated-work.md")
         }
         return lines
     }

@@ -3,10 +3,16 @@ package struct FileChanges: Sendable {
     package let groups: [FileGroup]
     /// The number of files that differ only in their modification time.
     package private(set) var timesOnly: Int = 0
+    /// The change of the size of the files that later layers delete or replace.
+    package let hiddenBytes: Int64
 
     /// Compares the files at or below a path; an empty one is the root.
     package init(from first: ImageFiles, to second: ImageFiles, below path: String = "") {
         let root: LayerFiles.Path = LayerFiles.Path(cleaning: Array(path.utf8))
+        func hidden(in image: ImageFiles) -> Int64 {
+            image.hidden.reduce(0) { $0 + (root.contains($1.path) ? $1.bytes : 0) }
+        }
+        hiddenBytes = hidden(in: second) - hidden(in: first)
         var files: [FileGroup.Origin: [FileGroup.File]] = [:]
         for (path, new) in second.visible where root.contains(path) {
             let old: ImageFiles.Visible? = first.visible[path]

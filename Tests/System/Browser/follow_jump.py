@@ -96,7 +96,8 @@ with Browser() as page:
         assert own[2] in page.value("location.hash")
         for part, text in [(".facts", "cart:2"), (".facts", "sha256:"), ("#sizes", "+3.0 MB"), ("#difference", "/model"),
                            ("#why", "in 2 steps"), ("#waste", "deleted by"), ("#warnings", "FromAsCasing"), ("#dockerfile", "COPY size /"),
-                           ("#log pre", "wrote-3000000"), ("#log pre", "CACHED"), ("#step pre", "wrote-3000000")]:
+                           ("#log pre", "wrote-3000000"), ("#log pre", "CACHED"), ("#step pre", "wrote-3000000"),
+                           ("#step .hint", "wrote 3.0 MB (+3.0 MB)")]:
             page.see(part, text)
         check("build")
 

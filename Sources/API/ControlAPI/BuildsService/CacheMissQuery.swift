@@ -116,7 +116,7 @@ struct CacheMissQuery: Sendable {
         func count(_ reason: CacheMissReason) -> Int {
             reasons.count { $0.kind == reason.kind && $0.subject == reason.subject }
         }
-        return reasons.min { count($0) > count($1) }?.text
+        return reasons.min { count($0) > count($1) }.map { ($0.origin.isEmpty ? "" : "at \($0.origin), ") + $0.text }
     }
 
     /// Explains the steps of a dry run that would run and have no reason yet.
@@ -174,7 +174,7 @@ struct CacheMissQuery: Sendable {
         let records =
             if let build { [try await record(of: build)] } else { await records(of: outlines.suffix(Self.searchedMax)) }
         var newest: BuildComparison.Build?
-        for record in records {
+        for record in records.sorted(by: { $0.entry.completed ?? 0 > $1.entry.completed ?? 0 }) {
             let read = build == nil ? try? await read(record) : try await read(record)
             guard let read else { continue }
             let places = read.inputs.places(of: step)

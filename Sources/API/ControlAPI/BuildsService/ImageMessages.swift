@@ -1,3 +1,4 @@
+internal import GoFormats
 package import ImageDiff
 package import Protos
 internal import SwiftProtobuf
@@ -31,6 +32,11 @@ extension Peerbuild_V1_DiffResponse {
         timesOnly = UInt64(changes.timesOnly)
         groups = changes.groups.prefix(Peerbuild_V1_FileGroup.countMax).map(Peerbuild_V1_FileGroup.init)
         groupsLeftOut = UInt32(clamping: changes.groups.count - groups.count)
+        guard changes.hiddenBytes != 0 else { return }
+        notes = [
+            "the layers also have \(ByteSize.format(abs(changes.hiddenBytes))) \(changes.hiddenBytes > 0 ? "more" : "less") "
+                + "in files that later steps delete or replace; `peerbuild waste` lists those"
+        ]
     }
 
     /// Adds the fields in which two configurations differ.

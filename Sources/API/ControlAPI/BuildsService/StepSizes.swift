@@ -1,4 +1,5 @@
 internal import FoundationEssentials
+internal import GoFormats
 internal import ImageDiff
 internal import Interfaces
 internal import Protos
@@ -17,12 +18,10 @@ struct StepSizes: Sendable {
     func add(to report: inout Peerbuild_V1_ExplainResponse) async {
         guard report.vertices.contains(where: { !$0.layers.isEmpty }) else { return }
         let previous: Peerbuild_V1_ExplainResponse? = await previous(of: report.ref)
-        var earlier: [String: [Peerbuild_V1_RecordedLayer]] = [:]
-        for (step, index) in zip(report.vertices, previous.map { report.counterparts(in: $0) } ?? []) {
-            earlier[step.digest] = index.flatMap { previous?.vertices[$0].layers }
-        }
+        let old: [Peerbuild_V1_VertexReport] = previous?.vertices ?? []
+        let counterparts: [Int?] = previous.map { report.counterparts(in: $0) } ?? []
         var seen: Set<Data> = []
-        let layers: [Peerbuild_V1_RecordedLayer] = (report.vertices.flatMap(\.layers) + earlier.values.joined())
+        let layers: [Peerbuild_V1_RecordedLayer] = (report.vertices + old).flatMap(\.layers)
             .filter { seen.insert($0.id).inserted }
         let found: [Size?] = await builds.manifests(of: layers, within: Self.timeout) {
             ($0.contentBytes, $0.fileCount)
@@ -42,9 +41,14 @@ struct StepSizes: Sendable {
             }
             report.vertices[index].bytesAdded = UInt64(clamping: own.bytes)
             report.vertices[index].filesAdded = UInt64(clamping: own.files)
-            if let old = earlier[step.digest].flatMap(size) {
-                report.vertices[index].bytesChange = own.bytes - old.bytes
+            // All that a new step writes is a change.
+            if previous != nil, let before = counterparts[index].map({ size(of: old[$0].layers)?.bytes }) ?? 0 {
+                report.vertices[index].bytesChange = own.bytes - before
             }
+        }
+        let gone: Set<Int> = Set(old.indices).subtracting(counterparts.compactMap(\.self))
+        if let bytes = size(of: gone.flatMap { old[$0].layers })?.bytes, bytes > 0 {
+            report.notes.append("steps that only the previous build had wrote \(ByteSize.format(bytes))")
         }
         report.previous = previous?.ref ?? ""
         if unknown > 0 {

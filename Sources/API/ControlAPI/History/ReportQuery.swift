@@ -18,9 +18,13 @@ struct ReportQuery: Sendable {
 
     /// Returns the report of a build; for an empty reference, of the one that finished last.
     func answer(for reference: String) async throws(BuildError) -> Peerbuild_V1_ExplainResponse {
-        var reference = reference
+        var (reference, notes): (String, [String]) = (reference, [])
         if reference.isEmpty {
-            let finished = await history.outlines(noOlderThan: .zero).filter { !$0.isDeleted && $0.completed != nil }
+            let all: [HistoryEntry] = await history.outlines(noOlderThan: .zero)
+            if let running = all.first(where: \.isRunning)?.reference {
+                notes = ["the oldest running build is \(running); name it to see its steps"]
+            }
+            let finished = all.filter { !$0.isDeleted && $0.completed != nil }
             guard let last = finished.max(by: { $0.completed ?? 0 < $1.completed ?? 0 }) else {
                 throw BuildError("the history has no finished build; run a build first")
             }
@@ -34,10 +38,11 @@ struct ReportQuery: Sendable {
             entry.isRunning
             ? await running.report(of: reference, created: entry.created).flatMap { try? .init(serializedBytes: $0) }
             : await Self.stored(entry, record, in: history)
-        guard let response else {
+        guard var response else {
             throw BuildError(
                 "no live node has the report of build \(reference); start the node that coordinated it")
         }
+        response.notes += notes
         return response
     }
 

@@ -3,12 +3,12 @@
 import {heading, pending, percent} from './chart.js';
 import {output} from './log.js';
 import {query, report} from './model.js';
-import {buildLink, count, duration, h, size} from './format.js';
+import {buildLink, count, duration, h, projectLink, size} from './format.js';
 
 /** @typedef {{ref: string, start: number, end?: number, error?: string}} Build */
 /** @typedef {{path: string, files?: string, bytes?: string, change: string, step?: string, laterStep?: string}} FileGroup */
 /** @typedef {{bytes?: string, files?: string, repeatedBytes?: string, repeatedFiles?: string, directory?: string, cacheDirectories?: string[]}} Output */
-/** @typedef {{name: string, project?: string, runs: number, seconds: number, usualCause?: string, exported?: boolean, output?: Output}} Repeat */
+/** @typedef {{name: string, project?: string, scope?: string, runs: number, seconds: number, usualCause?: string, exported?: boolean, output?: Output}} Repeat */
 
 // The rows of a card. The commands show more.
 const rowsMax = 8;
@@ -16,6 +16,8 @@ const rowsMax = 8;
 const amount = bytes => size(Math.abs(Number(bytes ?? 0)));
 /** @param {string} [bytes] */
 const change = bytes => Number(bytes ?? 0) ? `${Number(bytes) < 0 ? '−' : '+'}${amount(bytes)}` : '±0';
+/** @param {{bytesAdded?: string, bytesChange?: string}} [step] */
+export const written = step => step?.bytesAdded && `wrote ${amount(step.bytesAdded)}${step.bytesChange ? ` (${change(step.bytesChange)})` : ''}`;
 /** @param {{notes?: string[]}} answer */
 const notes = answer => answer.notes?.map(note => h('p.empty.hint', note));
 /** @param {unknown} main @param {unknown} detail @param {unknown} side */
@@ -93,15 +95,15 @@ export function waste(build) {
 }
 
 /** @param {Repeat} step */
-function repeated({output: written, exported}) {
-  if (!written) return h('small', 'No node has the layers of both of its last two runs.');
-  if (!written.files) return undefined;
+function repeated({output: made, exported}) {
+  if (!made) return h('small', 'No node has the layers of both of its last two runs.');
+  if (!made.files) return undefined;
   /** @param {string | undefined} part @param {string | undefined} whole */
-  const share = (part, whole) => percent(Number(part ?? 0) / Math.max(1, Number(whole ?? 0)));
+  const share = (part, whole) => percent(Math.floor(100 * Number(part ?? 0) / Math.max(1, Number(whole ?? 0))) / 100);
   return [
-    h('small', `wrote ${amount(written.bytes)}, which is in ${exported ? 'the' : 'no'} image; ${share(written.repeatedBytes, written.bytes)} of the bytes and `
-      + `${share(written.repeatedFiles, written.files)} of the files equal its previous run${written.directory ? `, mostly below ${written.directory}` : ''}`),
-    written.cacheDirectories && h('small', 'hint: ', h('code.wrapped', `RUN ${written.cacheDirectories.map(path => `--mount=type=cache,target=${path}`).join(' ')}`),
+    h('small', `wrote ${amount(made.bytes)}, which is in ${exported ? 'the' : 'no'} image; ${share(made.repeatedBytes, made.bytes)} of the bytes and `
+      + `${share(made.repeatedFiles, made.files)} of the files equal its previous run${made.directory ? `, mostly below ${made.directory}` : ''}`),
+    made.cacheDirectories && h('small', 'hint: ', h('code.wrapped', `RUN ${made.cacheDirectories.map(path => `--mount=type=cache,target=${path}`).join(' ')}`),
       `; later steps that read the directory need the mount too${exported ? ', and the image will no longer have it' : ''}`),
   ];
 }
@@ -113,7 +115,8 @@ function repeated({output: written, exported}) {
 export function repeats(project = '') {
   /** @type {{builds: number, notes?: string[], steps?: Repeat[]} | undefined} */
   const answer = query(`live/repeats${project}`, {ttl: 300e3})?.answer;
-  return answer?.steps && h('section.card.repeats', heading('Repeated work', `in ${count(answer.builds, 'recent build')}`), answer.steps.map(step => h('div.row',
+  return answer?.steps && h('section.card.repeats', heading('Repeated work', `in ${count(answer.builds, 'recent build')}`), answer.steps.map(step => h(project ? 'div.row' : 'a.row',
+    {href: !project && projectLink({scope: step.scope, name: step.project})},
     h('span.main', h('code', step.name), h('small', [!project && step.project, step.usualCause].filter(Boolean).join(': ')), repeated(step)),
     h('span.side', h('b', duration(step.seconds * 1e3)), h('small', `in ${count(step.runs, 'run')}`)))), notes(answer));
 }

@@ -5,7 +5,7 @@ import {criticalPath, ordered, took, words} from './graph.js';
 import {allBuilds, find, model, now, query, report, whyPath} from './model.js';
 import {expired, facts} from './project.js';
 import {causes, transfers} from './step.js';
-import {badge, buildLink, buildState, count, duration, h, meter, moment, owner, parts, size, sum, tile, title} from './format.js';
+import {badge, buildLink, buildState, count, duration, h, meter, moment, owner, parts, shortTag, size, sum, tile, title} from './format.js';
 
 const lasted = build => (build.end ?? build.isLost ?? now()) - build.start;
 const operations = build => ordered(build).filter(step => step.kind === 'run' || step.kind === 'files');
@@ -31,7 +31,7 @@ export function head(build) {
     back,
     h('div.head', h('h1', title(build)), badge(...buildState(build)), h('span.actions',
       h('select', {'data-action': 'compare', 'aria-label': 'Compare with another build', 'disabled': !others.length}, h('option', {value: ''}, 'Compare with…'),
-        others.slice(0, 50).map(other => h('option', {value: other.ref}, `${title(other)}, ${moment(other.start, now())}, ${duration(lasted(other))}`))),
+        others.slice(0, 50).map(other => h('option', {value: other.ref}, `${shortTag(other) || title(other)}, ${moment(other.start, now())}, ${duration(lasted(other))}`))),
       h('button', {'data-action': 'trace'}, '↓ Chrome trace'))),
     h('p', ['Started', owner(build), `at ${moment(build.start, now())}`, build.home && `on node ${build.home}`].filter(Boolean).join(' '),
       !summary && build.images && [' · ', h('code', build.images)], ' · ', h('code', build.ref)),

@@ -3,7 +3,7 @@
 import {heading} from './chart.js';
 import {allBuilds, hue, model, now, query, savedImages} from './model.js';
 import {summaryRow} from './project.js';
-import {badge, buildLink, buildState, count, duration, h, meter, moment, owner, parts, projectLink, size, sum, title} from './format.js';
+import {badge, buildLink, buildState, count, duration, h, meter, moment, owner, parts, projectLink, shortTag, size, sum, title} from './format.js';
 
 // The lists that the user has expanded.
 export const opened = new Set();
@@ -100,19 +100,21 @@ export function builds() {
   const all = allBuilds().filter(matches);
   const row = build => h('a.row', {href: buildLink(build.ref)},
     h('span.main', h('span.line', chip(build), badge(...buildState(build))),
-      h('small', [moment(build.start, now()), owner(build), build.home && `on ${build.home}`, `${build.completed ?? 0} of ${count(build.total ?? 0, 'step')}`,
+      h('small', [moment(build.start, now()), shortTag(build), owner(build), build.home && `on ${build.home}`, `${build.completed ?? 0} of ${count(build.total ?? 0, 'step')}`,
         build.cached && `${build.cached} cached`].filter(Boolean).map((fact, index) => [index && ' · ', h('span.fact', fact)]))),
     h('span.side', {'--hue': hue(build)}, h('b', duration((build.end ?? build.isLost ?? now()) - build.start)), !build.end && meter(build.completed / build.total)));
-  const found = summaries().filter(build => !all.some(other => other.ref === build.ref));
-  if (!all.length && !found.length) return h('p.empty', isFiltered() ? 'No build matches.' : 'There are no builds yet.');
+  const searched = summaries(), found = searched?.filter(build => !all.some(other => other.ref === build.ref)) ?? [];
+  if (!all.length && !found.length) {
+    return h('p.empty', !searched || !model.hasList ? 'Looking for builds…' : isFiltered() ? 'No build matches.' : 'There are no builds yet.');
+  }
   return [firstOf('builds', all, 12, row), firstOf('found', found, 12, summaryRow)];
 }
 
-// Finds a tag, a digest or a commit in the last 90 days, once the user has stopped typing.
+// Finds a tag, a digest or a commit in the last 90 days, once the user has stopped typing; undefined until then.
 function summaries() {
-  if (filter.text.length < 4 || Date.now() - filter.typedAt < 400) return [];
-  const found = query(`live/search?text=${encodeURIComponent(filter.text)}`, {ttl: 30e3})?.answer?.builds ?? [];
-  return found.filter(build => !filter.state || build.status === filter.state);
+  if (filter.text.length < 4) return [];
+  const result = Date.now() - filter.typedAt < 400 ? undefined : query(`live/search?text=${encodeURIComponent(filter.text)}`, {ttl: 30e3});
+  return result && (result.answer?.builds ?? []).filter(build => !filter.state || build.status === filter.state);
 }
 
 export function projects() {

@@ -21,6 +21,7 @@ const day = new Intl.DateTimeFormat([], {month: 'short', day: 'numeric'});
 export const moment = (time, now) => (Math.abs(now - time) > 20 * 3600e3 ? `${day.format(time)}, ` : '') + clock.format(time || 0);
 
 export const title = build => build.name || `build ${build.ref.slice(0, 6)}`;
+export const shortTag = build => build.images?.split(',')[0].split('/').pop();
 export const owner = build => [build.client && `by ${build.client}`, build.scope && `in ${build.scope}`].filter(Boolean).join(' ');
 export const buildLink = (ref, step) => `#b/${encodeURIComponent(ref)}${step ? '/' + encodeURIComponent(step) : ''}`;
 

@@ -7,7 +7,8 @@ import {badge, buildLink, count, duration, h, parts, signs, stateLabel} from './
 const shownMax = 200, rowHeight = 86, cardHeight = 62;
 
 export const ordered = build => [...build.steps.values()].sort((a, b) => a.place - b.place);
-export const took = (step, build) => step.start ? (step.end ?? build.end ?? build.isLost ?? now()) - step.start : 0;
+// A step that an earlier build shares has that build's start.
+export const took = (step, build) => step.start ? Math.max(0, (step.end ?? build.end ?? build.isLost ?? now()) - Math.max(step.start, build.start)) : 0;
 export const words = (step, build) => stateLabel(step, build, partner(step, build));
 export const shortage = step => step.short && `short of ${step.short.join(' and ').replace('cpu', 'CPU')}`;
 const inputsOf = (step, build) => (step.inputs ?? []).map(id => build.steps.get(id)).filter(input => input?.place < step.place);
@@ -104,7 +105,7 @@ export function timeline(build, selected) {
 export function trace(build) {
   const path = criticalPath(build), nodes = new Map(), traceEvents = [];
   for (const step of ordered(build).filter(step => step.start).sort((a, b) => (a.queued ?? a.start) - (b.queued ?? b.start))) {
-    const name = step.node ?? build.home, end = step.start + took(step, build), begin = step.queued ?? step.start;
+    const name = step.node ?? build.home, end = Math.max(step.start, build.start) + took(step, build), begin = step.queued ?? step.start;
     if (!nodes.has(name)) {
       nodes.set(name, {pid: nodes.size + 1, ends: []});
       traceEvents.push({name: 'process_name', ph: 'M', pid: nodes.size, args: {name: `node ${name}`}});

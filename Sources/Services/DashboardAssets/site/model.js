@@ -6,7 +6,7 @@ const lostTTL = 600e3, recordsMax = 24;
 
 export const model = {
   sources: new Map(), // by node id; '-' has the members
-  members: [], builds: new Map(), lost: new Map(), records: new Map(), newest: [],
+  members: [], builds: new Map(), lost: new Map(), records: new Map(), newest: [], hasList: false,
   scope: '/', offset: 0, link: 'connecting', error: '', since: 0, ends: 0, onChange() {}, onDenial() {},
   turn: async () => {}, // resolves in a frame that has no other work
 };
@@ -181,6 +181,7 @@ export function allBuilds() {
     fetchBuilds(isLong ? 'live/builds?search' : 'live/builds').then(builds => {
       const all = new Map([...isLong ? [] : model.newest, ...builds].map(build => [build.ref, build]));
       model.newest = [...all.values()].sort((a, b) => a.start - b.start).slice(-longList);
+      model.hasList = true;
       Object.assign(list, {ends}, isLong && {longAt: Date.now() + longListTTL});
     }, () => {}).then(() => { list.fetchAt = Date.now() + 30e3; model.onChange(); });
   }

@@ -20,7 +20,7 @@ const status = build => badge(build.status === 'done' ? 'ran' : build.status, bu
 /** @param {Summary} build */
 export const summaryRow = build => h('a.row', {href: buildLink(build.ref)},
   h('span.main', h('span.line', h('code', build.tags?.[0] ?? title(build)), status(build)),
-    h('small', [moment(build.start, now()), build.commit?.slice(0, 10), build.client && `by ${build.client}`, `${percent(hitRate(build))} cached`].filter(Boolean).join(' · '))),
+    h('small', [moment(build.start, now()), build.commit?.slice(0, 10), build.client && `by ${build.client}`, `hit rate ${percent(hitRate(build))}`].filter(Boolean).join(' · '))),
   h('span.side', h('b', duration(build.time)), h('small', build.size && size(build.size))));
 
 /**
@@ -51,7 +51,7 @@ function jumpRow(jump) {
   return h('a.row', {href: buildLink(jump.ref, step?.id)},
     h('span.main', h('span', `${jump.measure === 'time' ? 'Build time' : 'Image size'} rose from ${format(jump.before)} to ${format(jump[jump.measure])}`),
       step ? h('code', step.name) : h('small', 'The summary names no step that has grown.'),
-      h('small', [moment(jump.start, now()), jump.commit?.slice(0, 10), step && `the step has ${format(step[jump.measure])}`].filter(Boolean).join(' · '))),
+      h('small', [moment(jump.start, now()), jump.commit?.slice(0, 10), step && `the step ${jump.measure === 'time' ? 'took' : 'wrote'} ${format(step[jump.measure])}`].filter(Boolean).join(' · '))),
     h('span.side', h('b', `+${format(jump[jump.measure] - jump.before)}`)));
 }
 

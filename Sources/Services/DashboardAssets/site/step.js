@@ -1,5 +1,6 @@
 // The panel of one step: its placement, the cause of its cache miss, and its output.
 
+import {written} from './answers.js';
 import {shortage, took, words} from './graph.js';
 import {closeLog, output} from './log.js';
 import {partner, query, report, whyPath} from './model.js';
@@ -83,7 +84,7 @@ export function stepPanel(step, build) {
   const facts = [
     step.start && `${step.end ? 'took' : 'so far'} ${duration(took(step, build))}`, !step.end && step.expected && `usually ${duration(step.expected)}`,
     step.start - step.queued >= 100 && `waited ${duration(step.start - step.queued)}`, step.cpu && `${duration(step.cpu)} of CPU time`,
-    step.memory && `${size(step.memory)} of memory`, shortage(step), step.wait,
+    step.memory && `${size(step.memory)} of memory`, written(reported(step, build)), shortage(step), step.wait,
   ];
   const hasRun = ['queued', 'running', 'ran', 'failed', 'shared', 'cancelled'].includes(step.state) && step.kind !== 'other';
   return [
