@@ -202,7 +202,8 @@ extension EndToEnd {
                     try await node.stop()
                 }
                 let days = try await bucket.objects().filter { $0.name.hasPrefix("summaries/") }
-                #expect((1...Set(days.map { $0.name.prefix { $0 != "." } }).count).contains(days.count))
+                // The last node has merged the objects before it, and added one.
+                #expect((2...Set(days.map { $0.name.prefix { $0 != "." } }).count + 1).contains(days.count))
                 for day in days { #expect(try await !bucket.read(day).contains(Array("marker".utf8))) }
             }
         }

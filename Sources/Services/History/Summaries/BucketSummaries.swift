@@ -34,11 +34,25 @@ final class BucketSummaries: Sendable {
             try store.expire(at: UnixTime.now())
             return try store.days()
         }
-        if !folder.isReadOnly { try await replace(Set(listed.keys), with: days, of: node) }
+        if !folder.isReadOnly {
+            let kept: Set<String> = try await write(days, of: node, unlessIn: Set(listed.keys))
+            try await folder.delete(listed.keys.filter { !kept.contains($0) })
+        }
         exchanged.withLock { $0 = isComplete || folder.isReadOnly ? days : nil }
     }
 
-    private func replace(_ listed: Set<String>, with days: [Int64: Int64], of node: SummaryReplication) async throws {
+    /// Adds the node's new summaries without reading any, so that a short-lived node stops quickly.
+    func publish(from node: SummaryReplication) async throws {
+        guard folder.isUsable, !folder.isReadOnly else { return }
+        let known: [Int64: Int64] = exchanged.withLock { $0 } ?? [:]
+        let changed: [Int64: Int64] = try await node.using { try $0.days() }.filter { known[$0.key] != $0.value }
+        if !changed.isEmpty { _ = try await write(changed, of: node, unlessIn: Set(folder.list().keys)) }
+    }
+
+    /// Returns the names of the objects that have these days.
+    private func write(
+        _ days: [Int64: Int64], of node: SummaryReplication, unlessIn listed: Set<String>
+    ) async throws -> Set<String> {
         var kept: Set<String> = []
         for (day, sum) in days {
             guard !listed.contains(Self.name(day, sum)) else {
@@ -55,7 +69,7 @@ final class BucketSummaries: Sendable {
             try await folder.write(bytes, to: name)
             kept.insert(name)
         }
-        try await folder.delete(Array(listed.subtracting(kept)))
+        return kept
     }
 
     private static func name(_ day: Int64, _ sum: Int64) -> String { "\(day).\(String(sum, radix: 16))" }

@@ -24,6 +24,7 @@ extension ClusterHistory {
 
     private func catchUp() async throws {
         guard store.limits.keepsSummaries else { return }
+        await summaries.readBucketOnce()
         let outlines: [HistoryEntry] = await outlines(noOlderThan: .zero)
         let lacking: [HistoryEntry] = try await summaries.using { try $0.lacking(among: outlines) }
         let wanted: [String] = lacking.filter { !$0.isDeleted }.suffix(Self.fetchedMax).map(\.reference)

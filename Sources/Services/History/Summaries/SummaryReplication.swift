@@ -49,8 +49,6 @@ package final class SummaryReplication: NodeComponent {
     package func memberChanged(_ change: MemberChange) async { if !dialer.livePeerIDs.isEmpty { hasPeer.fulfil(()) } }
 
     package func run() async {
-        await maintain()
-        await exchangeWithBucket()
         // A new node does not wait for the interval, because the nodes that it replaces may leave soon.
         _ = try? await withTimeout(Self.interval) { [hasPeer] in try await hasPeer.value }
         while !Task.isCancelled {
@@ -61,7 +59,9 @@ package final class SummaryReplication: NodeComponent {
             }
             await maintain()
             if bucket?.hasRead == false || Int.random(in: 0...dialer.livePeerIDs.count) == 0 {
-                await exchangeWithBucket()
+                do { try await bucket?.exchange(with: self) } catch {
+                    logger.debug("cannot keep summaries of builds in the bucket", metadata: ["error": "\(error)"])
+                }
             }
             try? await Task.sleep(for: Self.interval)
         }
@@ -69,13 +69,13 @@ package final class SummaryReplication: NodeComponent {
 
     package func stop(leaving: Bool) async {
         _ = try? await using { _ in }
-        _ = try? await withTimeout(Self.stopTimeout) { await self.exchangeWithBucket() }
+        _ = try? await withTimeout(Self.stopTimeout) { try await self.bucket?.publish(from: self) }
     }
 
-    private func exchangeWithBucket() async {
-        do { try await bucket?.exchange(with: self) } catch {
-            logger.debug("cannot keep summaries of builds in the bucket", metadata: ["error": "\(error)"])
-        }
+    /// Reads the bucket for a query that comes before the first interval has ended.
+    func readBucketOnce() async {
+        guard let bucket, !bucket.hasRead else { return }
+        _ = try? await withTimeout(Self.timeout) { try await bucket.exchange(with: self) }
     }
 
     package var stateUsage: [StateLimit: Int] { [.buildSummaries: count.load(ordering: .relaxed)] }
