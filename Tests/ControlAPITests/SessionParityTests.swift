@@ -24,7 +24,12 @@ struct SessionParityTests {
         return (random.below(4) == 0 ? "!" : "") + kept.joined(separator: "/")
     }
 
-    @Test(arguments: withCommitSeeds(0..<2))
+    /// Whether a pattern follows an exception to an earlier one; buildx may then list excluded files, without content.
+    private static func excludesAgain(_ patterns: [String]) -> Bool {
+        patterns.drop { $0.hasPrefix("!") }.drop { !$0.hasPrefix("!") }.contains { !$0.hasPrefix("!") }
+    }
+
+    @Test(arguments: withCommitSeeds([0, 176_042_187]))
     func `random patterns select the same paths of a random tree`(seed: UInt64) async throws {
         var random = SplitMix64(seed: seed)
         let paths = (0..<60).map { _ in
@@ -42,7 +47,10 @@ struct SessionParityTests {
             for request in requests {
                 let sink = MemorySink()
                 try await #require(build.session).receiveDirectory(request, into: sink) { _ in }
-                facts.formUnion(sink.paths.map { "\(request.includePatterns) \(request.excludePatterns): \($0)" })
+                let selected =
+                    Self.excludesAgain(request.excludePatterns) || Self.excludesAgain(request.includePatterns)
+                    ? sink.files.filter { !$0.value.isEmpty }.map(\.key) : sink.paths
+                facts.formUnion(selected.map { "\(request.includePatterns) \(request.excludePatterns): \($0)" })
             }
             return facts
         } _: { sandbox in
