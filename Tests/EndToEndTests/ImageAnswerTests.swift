@@ -188,22 +188,36 @@ extension EndToEnd {
                 // The bucket keeps no record under these limits.
                 let environment = bucket.environment.merging(["PEERBUILD_HISTORY_MAX_AGE": "0s"]) { $1 }
                 let context = try workspace.context("FROM scratch\nCOPY Dockerfile /")
-                for (number, name) in ["a", "b", "c"].enumerated() {
+                func objects() async throws -> [S3Client.Object] {
+                    try await bucket.objects().filter { $0.name.hasPrefix("summaries/") }
+                }
+                func runJob(_ name: String) async throws {
                     let node = try TestNode(name, in: workspace, keyFile: nil, environment: environment)
                     try await node.start()
-                    try await eventually("\(name) has the builds of the nodes before it") {
-                        try await node.command(["history", "ls", "--filter", "image==marker", "--format", "json"])
-                            .output
-                            .split(separator: "\n").count == number
-                    }
-                    #expect(
-                        try await node.command(["build", context, "-t", "marker:" + name, "-o", "type=image"]).status
-                            == 0)
+                    let built = try await node.command(["build", context, "-t", "marker:" + name, "-o", "type=image"])
+                    #expect(built.status == 0, "\(built)")
                     try await node.stop()
                 }
-                let days = try await bucket.objects().filter { $0.name.hasPrefix("summaries/") }
-                // The last node has merged the objects before it, and added one.
-                #expect((2...Set(days.map { $0.name.prefix { $0 != "." } }).count + 1).contains(days.count))
+                try await runJob("a")
+                let today = try #require(try await objects().first).name.prefix { $0 != "." }
+                let (unreadable, expired) = ("\(today).0", "\(today.dropLast(5))1.0")
+                for name in [unreadable, expired] { try await bucket.write([1, 2, 3], to: name) }
+                try await runJob("b")
+                // A job merges its day, and removes expired days, but nothing that it has failed to read only once.
+                let names = try await objects().map(\.name)
+                #expect(names.contains(unreadable) && !names.contains(expired), "\(names)")
+                #expect(names.count { $0.hasPrefix(today) } == 2, "\(names)")
+
+                let node = try TestNode("c", in: workspace, keyFile: nil, environment: environment)
+                try await node.start()
+                try await eventually("the node has both builds, and has removed the damaged object") {
+                    let listed = try await node.command([
+                        "history", "ls", "--filter", "image==marker", "--format", "json",
+                    ])
+                    let isDamaged = try await objects().contains { $0.name == unreadable }
+                    return listed.output.split(separator: "\n").count == 2 && !isDamaged
+                }
+                let days = try await objects()
                 for day in days { #expect(try await !bucket.read(day).contains(Array("marker".utf8))) }
             }
         }

@@ -12,41 +12,55 @@ final class BucketSummaries: Sendable {
     private let folder: any BucketFolder
     /// The node's sums after its last exchange; nil before the first.
     private let exchanged: Mutex<[Int64: Int64]?> = Mutex(nil)
+    /// The sizes of the objects that the last exchange could not read.
+    private let failed: Mutex<[String: Int64]> = Mutex([:])
 
     init(_ folder: any BucketFolder) { self.folder = folder }
 
     var hasRead: Bool { exchanged.withLock { $0 != nil } }
 
     /// Merges the bucket's summaries with the node's, unless those are unchanged since the last call.
-    func exchange(with node: SummaryReplication) async throws {
-        guard folder.isUsable, !(folder.isReadOnly && hasRead) else { return }
+    ///
+    /// Without `allDays`, it reads only the days that have changed, so that a short-lived node stops quickly.
+    func exchange(with node: SummaryReplication, allDays: Bool = true) async throws {
+        guard folder.isUsable, !folder.isReadOnly || allDays && !hasRead else { return }
         let before: [Int64: Int64] = try await node.using { try $0.days() }
-        guard exchanged.withLock({ $0 }) != before else { return }
+        let known: [Int64: Int64]? = exchanged.withLock { $0 }
+        guard before != known, allDays || known != nil || !before.isEmpty else { return }
+        func isWanted(_ day: Int64) -> Bool { allDays || before[day] != known?[day] }
         let listed: [String: Int64] = try await folder.list()
-        var isComplete: Bool = true
-        for name in Set(listed.keys).subtracting(before.map(Self.name)).sorted(by: >) {
-            let bytes: [UInt8]? = try await folder.read(name, bytes: listed[name] ?? 0)
-            // Another node may have replaced it with an object that the list lacks.
-            isComplete = isComplete && bytes != nil
-            try await node.using { try $0.add(Self.entries(in: bytes ?? []), at: UnixTime.now()) }
-        }
+        let first: Int64 = SummaryStore.oldest(at: UnixTime.now()) / BuildMeasurements.millisecondsPerDay
+        var replaced: Set<String> = Set(listed.keys.filter { Self.day(of: $0) < first })
+        let wanted: Set<String> = Set(listed.keys.filter { isWanted(Self.day(of: $0)) }).subtracting(replaced)
+        let lacking: Set<String> = wanted.subtracting(before.map(Self.name))
+        let unread: [String: Int64] = try await merge(listed.filter { lacking.contains($0.key) }, into: node)
+        replaced.formUnion(wanted.subtracting(unread.keys))
         let days: [Int64: Int64] = try await node.using { store in
             try store.expire(at: UnixTime.now())
             return try store.days()
         }
         if !folder.isReadOnly {
-            let kept: Set<String> = try await write(days, of: node, unlessIn: Set(listed.keys))
-            try await folder.delete(listed.keys.filter { !kept.contains($0) })
+            let kept: Set<String> = try await write(days.filter { isWanted($0.key) }, of: node, unlessIn: wanted)
+            try await folder.delete(Array(replaced.subtracting(kept)))
         }
-        exchanged.withLock { $0 = isComplete || folder.isReadOnly ? days : nil }
+        if allDays { exchanged.withLock { $0 = unread.isEmpty ? days : nil } }
     }
 
-    /// Adds the node's new summaries without reading any, so that a short-lived node stops quickly.
-    func publish(from node: SummaryReplication) async throws {
-        guard folder.isUsable, !folder.isReadOnly else { return }
-        let known: [Int64: Int64] = exchanged.withLock { $0 } ?? [:]
-        let changed: [Int64: Int64] = try await node.using { try $0.days() }.filter { known[$0.key] != $0.value }
-        if !changed.isEmpty { _ = try await write(changed, of: node, unlessIn: Set(folder.list().keys)) }
+    /// Adds objects to the node's summaries, newest first, and returns those that must be tried again.
+    ///
+    /// Another node may have replaced an object since the list, so it counts as damaged only when it fails twice.
+    private func merge(_ objects: [String: Int64], into node: SummaryReplication) async throws -> [String: Int64] {
+        var unread: [String: Int64] = [:]
+        for (name, size) in objects.sorted(by: >) {
+            if let bytes = try await folder.read(name, bytes: size) {
+                try await node.using { try $0.add(Self.entries(in: bytes), at: UnixTime.now()) }
+            } else {
+                unread[name] = size
+            }
+        }
+        try Task.checkCancellation()
+        let earlier: [String: Int64] = failed.withLock { Swift.exchange(&$0, with: unread) }
+        return unread.filter { earlier[$0.key] != $0.value }
     }
 
     /// Returns the names of the objects that have these days.
@@ -73,6 +87,8 @@ final class BucketSummaries: Sendable {
     }
 
     private static func name(_ day: Int64, _ sum: Int64) -> String { "\(day).\(String(sum, radix: 16))" }
+
+    private static func day(of name: String) -> Int64 { Int64(name.prefix { $0 != "." }) ?? 0 }
 
     private static func entries(in bytes: [UInt8]) throws -> [HistoryEntry] {
         var (reader, entries): (ByteReader, [HistoryEntry]) = (ByteReader(bytes), [])

@@ -69,7 +69,7 @@ package final class SummaryReplication: NodeComponent {
 
     package func stop(leaving: Bool) async {
         _ = try? await using { _ in }
-        _ = try? await withTimeout(Self.stopTimeout) { try await self.bucket?.publish(from: self) }
+        _ = try? await withTimeout(Self.stopTimeout) { try await self.bucket?.exchange(with: self, allDays: false) }
     }
 
     /// Reads the bucket for a query that comes before the first interval has ended.
