@@ -45,6 +45,8 @@ final class MemoryHistory: BuildHistory {
     }
     func finish(_ entry: HistoryEntry) { put(entry) }
 
+    let missingSummaries: String? = nil
+
     func measurements(
         of project: BuildProject?, since: Int64, for viewer: BuildViewer
     ) -> [BuildProject: [BuildMeasurements]] { [:] }

@@ -102,6 +102,20 @@ extension EndToEnd {
                     grown.contains(/800\.0kB +\+800\.0kB/) && grown.contains("only the previous build had"), "\(grown)")
                 #expect(grown.contains("also have 800.0kB more in files that later steps delete"), "\(grown)")
                 #expect(try await b.command(["waste", "nothing"]).errors.contains("peerbuild history ls"))
+
+                // An image of another builder is compared with a build that was never pushed.
+                let (archive, unpushed) = (workspace.path + "/1.tar", registry.host + "/unpushed:1")
+                let files = "FROM base\nARG SIZE\nRUN seq 99999 >same && ln same link && ln -s same s && seq $SIZE >n"
+                let pair = try workspace.context(files)
+                try await a.mustBuild(
+                    pair, base: cluster.base, ["--build-arg=SIZE=9", "-o", "type=oci,dest=" + archive])
+                try await a.mustBuild(
+                    pair, base: cluster.base, ["--build-arg=SIZE=10", "-o", "type=image,name=" + unpushed])
+                let mixed = try await output("diff", archive, unpushed)
+                #expect(
+                    mixed.contains("0 added, 0 removed, 1 changed") && mixed.contains(/\+3B +1 +changed +\/n\b/),
+                    "\(mixed)")
+                #expect(try await output("diff", unpushed, archive).contains(/-3B +1 +changed +\/n\b/))
             }
         }
 
@@ -134,6 +148,14 @@ extension EndToEnd {
                 #expect(shown.output.contains("/three") && shown.output.contains("they are private"), "\(shown)")
                 #expect(!shown.output.contains("unannounced2"), "\(shown)")
                 #expect(try await run("waste", app, "--pull").output.contains("unannounced2"))
+
+                // An archive that is compared with the build does not reveal the base either.
+                let archive = workspace.path + "/other.tar"
+                let other = try workspace.context("FROM scratch\nCOPY two /", ["two": text])
+                #expect(try await run("build", other, "-o", "type=oci,dest=" + archive).status == 0)
+                let refused = try await run("diff", archive, app, login: false)
+                #expect(refused.status != 0 && !refused.output.contains("unannounced"), "\(refused)")
+                #expect(try await run("diff", archive, app).output.contains("4 added, 0 removed, 1 changed"))
             }
         }
 

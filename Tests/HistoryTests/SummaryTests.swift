@@ -101,6 +101,17 @@ import Testing
         }
     }
 
+    @Test func `a node says that it lacks summaries until it has read a peer's`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let (first, second) = (cluster.nodes[0].history, cluster.nodes[1].history)
+            let new = SummaryReplication(
+                of: second.store, dialer: second.peers.dialer, bucket: nil, logger: Logger(label: "test"))
+            #expect(new.missing?.hasSuffix("has not yet read the summaries of other nodes") == true)
+            try await new.fetch(from: first.peers.dialer.selfID)
+            #expect(new.missing == nil)
+        }
+    }
+
     @Test func `a node fetches the summaries and deletions that only its peer has`() async throws {
         try await TestCluster.with(2) { cluster in
             let (first, second) = (cluster.nodes[0].history, cluster.nodes[1].history)

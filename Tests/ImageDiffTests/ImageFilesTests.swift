@@ -41,7 +41,7 @@ import Transfer
     }
 
     private static func image(_ layers: [LayerManifest]) -> ImageFiles {
-        ImageFiles(layers.map(LayerFiles.init), steps: layers.indices.map { "step \($0)" })
+        ImageFiles(layers.map { LayerFiles($0.entries) }, steps: layers.indices.map { "step \($0)" })
     }
 
     @Test func `differences and waste equal those of the merged trees, for 200 random histories`() throws {

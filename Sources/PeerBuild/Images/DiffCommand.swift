@@ -1,7 +1,9 @@
 internal import ArgumentParser
 internal import Client
 internal import ControlAPI
+internal import GRPCCore
 internal import ImageDiff
+internal import OCI
 internal import Protos
 internal import SwiftProtobuf
 
@@ -10,7 +12,7 @@ struct DiffCommand: AsyncParsableCommand {
     static let configuration: CommandConfiguration = CommandConfiguration(
         commandName: "diff", abstract: "Show what changed between two images",
         discussion:
-            "A tag stands for the last build that had it. Unless the cluster has built both images, they are downloaded."
+            "A tag stands for the last build that had it. Only the layers that the cluster lacks are downloaded."
     )
 
     @OptionGroup var flags: ImageAnalysisFlags
@@ -24,21 +26,47 @@ struct DiffCommand: AsyncParsableCommand {
     }
 
     private func answer() async throws -> Peerbuild_V1_DiffResponse {
-        try await flags.answer(about: [first, second]) { builds, connection, options in
-            let request: Peerbuild_V1_DiffRequest = .with {
-                $0.first = builds[0]
-                $0.second = builds[1]
+        try await flags.answer(about: [first, second]) { images, downloads, connection in
+            var request: Peerbuild_V1_DiffRequest = .with {
+                $0.first = images[0].build ?? first
+                $0.second = images[1].build ?? second
                 $0.platform = flags.platform ?? ""
                 $0.path = path
             }
-            return try await connection.builds.diff(request, options: options)
+            if images[0].build == nil { request.firstConfiguration = try await downloads.configuration(of: first) }
+            if images[1].build == nil { request.secondConfiguration = try await downloads.configuration(of: second) }
+            var response: Peerbuild_V1_DiffResponse = try await Self.ask(request, [:], at: connection)
+            if !response.lackingLayers.isEmpty,
+                let layers = try await downloads.layers(Set(response.lackingLayers.compactMap(Digest.init)), of: images)
+            {
+                response = try await Self.ask(request, layers, at: connection)
+            }
+            guard response.lackingLayers.isEmpty else {
+                throw ImageAnalysisFlags.NeedsDownload(reason: response.notes.joined())
+            }
+            return response
         } compute: { images in
             var response: Peerbuild_V1_DiffResponse = .init(
                 FileChanges(from: images[0].files, to: images[1].files, below: path))
             response.first = first
             response.second = second
-            response.setSettings(from: images[0].image, to: images[1].image)
+            response.setSettings(from: images[0].image.configurationText, to: images[1].image.configurationText)
             return response
+        }
+    }
+
+    private static func ask(
+        _ request: Peerbuild_V1_DiffRequest, _ layers: [Digest: LayerFiles], at connection: NodeConnection
+    ) async throws -> Peerbuild_V1_DiffResponse {
+        try await ImageAnalysisFlags.call(connection) { connection, options in
+            try await connection.builds.diff(options: options) { writer in
+                try await writer.write(request)
+                for (diffID, files) in layers {
+                    for listing in files.listings(diffID: diffID) {
+                        try await writer.write(.with { $0.listings = [listing] })
+                    }
+                }
+            }
         }
     }
 

@@ -5,7 +5,6 @@ internal import GRPCCore
 internal import ImageDiff
 internal import OCI
 internal import Protos
-internal import Registry
 
 /// What `peerbuild diff` and `waste` share: they ask the cluster about its builds, and read other images themselves.
 struct ImageAnalysisFlags: ParsableArguments {
@@ -22,54 +21,69 @@ struct ImageAnalysisFlags: ParsableArguments {
         if let platform, Platform(platform) == nil { throw ValidationError("--platform \(platform): no such platform") }
     }
 
-    /// Returns the answer of `ask` for the builds that made the images, or else that of `compute` for their files.
+    /// Returns the answer of `ask` if the cluster has built an image and can answer, or else that of `compute` for their files.
     func answer<Answer: Sendable>(
-        about names: [String], ask: @escaping @Sendable ([String], NodeConnection, CallOptions) async throws -> Answer,
+        about names: [String],
+        ask: @escaping @Sendable ([NamedImage], ImageDownloads, NodeConnection) async throws -> Answer,
         compute: ([(image: StoredImage, files: ImageFiles)]) -> Answer
     ) async throws -> Answer {
         guard !names.contains("") else { throw CommandError(usage: "the name of an image is empty") }
-        guard !pull, !names.allSatisfy(Self.isLocal) else { return compute(try await read(names)) }
+        let downloads: ImageDownloads = ImageDownloads(platform: platform.flatMap(Platform.init), config: config)
+        let interrupts: Interrupts = Interrupts {
+            downloads.scratch.remove()
+            _exit(ExitStatus.cancelled)
+        }
+        defer {
+            interrupts.stop()
+            downloads.scratch.remove()
+        }
+        guard !pull, !names.allSatisfy(Self.isLocal) else { return compute(try await downloads.whole(names)) }
         let (answer, locations): (Answer?, [String]) = try await node.withAnyNode { connection in
-            var (builds, locations): ([String], [String]) = ([], [])
-            for name in names {
-                if !Self.isLocal(name), let build = try await Self.build(named: name, at: connection) {
-                    builds.append(build.ref)
-                    if let location = Self.location(of: build) { locations.append(location) }
-                } else if Self.isLocal(name)
-                    || name.contains(where: { "/:".contains($0) }) && !name.hasPrefix("sha256:")
-                {
-                    if !Self.isLocal(name) {
-                        Terminal.printError(
-                            "peerbuild: the history has no build of \(Terminal.escaped(name)); reading it from its registry"
-                        )
-                    }
-                    locations.append(name)
-                } else {
-                    throw CommandError(
-                        "the history has no build or image \(Terminal.escaped(name)); see `peerbuild history ls`, or add the image's tag"
-                    )
-                }
-            }
-            let canDownload: Bool = locations.count == names.count
-            guard builds.count == names.count else {
-                guard canDownload else {
-                    throw CommandError(
-                        "the cluster has built only one of the images, and has not pushed it; push it, or name its archive"
-                    )
-                }
+            var images: [NamedImage] = []
+            for name in names { images.append(try await Self.image(named: name, at: connection)) }
+            let locations: [String] = images.compactMap(\.location)
+            guard images.contains(where: { $0.build != nil }) else { return (nil, locations) }
+            do { return (try await ask(images, downloads, connection), []) } catch let error as NeedsDownload {
+                guard locations.count == names.count else { throw CommandError(ReplayReport.line(error.reason)) }
                 return (nil, locations)
-            }
-            return try await connection.call("the analysis", timeout: .seconds(180)) {
-                connection, options -> (Answer?, [String]) in
-                do { return (try await ask(builds, connection, options), []) } catch let error as RPCError
-                    where error.code == .failedPrecondition && canDownload
-                {
-                    return (nil, locations)
-                }
             }
         }
         if let answer { return answer }
-        return compute(try await read(locations))
+        return compute(try await downloads.whole(locations))
+    }
+
+    /// The cluster cannot answer without layers that it lacks.
+    struct NeedsDownload: Error {
+        let reason: String
+    }
+
+    /// Makes a call that fails with `NeedsDownload` if the cluster lacks a layer.
+    static func call<Answer: Sendable>(
+        _ connection: NodeConnection, _ body: @escaping @Sendable (NodeConnection, CallOptions) async throws -> Answer
+    ) async throws -> Answer {
+        try await connection.call("the analysis", timeout: .seconds(180)) {
+            connection, options -> Result<Answer, NeedsDownload> in
+            do { return .success(try await body(connection, options)) } catch let error as RPCError
+                where error.code == .failedPrecondition
+            {
+                return .failure(NeedsDownload(reason: error.message))
+            }
+        }.get()
+    }
+
+    private static func image(named name: String, at connection: NodeConnection) async throws -> NamedImage {
+        guard !isLocal(name) else { return NamedImage(location: name) }
+        if let build = try await build(named: name, at: connection) {
+            return NamedImage(build: build.ref, location: location(of: build))
+        }
+        guard name.contains(where: { "/:".contains($0) }), !name.hasPrefix("sha256:") else {
+            throw CommandError(
+                "the history has no build or image \(Terminal.escaped(name)); see `peerbuild history ls`, or add the image's tag"
+            )
+        }
+        Terminal.printError(
+            "peerbuild: the history has no build of \(Terminal.escaped(name)); reading it from its registry")
+        return NamedImage(location: name)
     }
 
     /// Returns the image that a build has pushed, by its digest, because the tag may be another image's by now.
@@ -101,31 +115,5 @@ struct ImageAnalysisFlags: ParsableArguments {
         let tag: String = name.split(separator: "/").last?.contains(":") == true ? name : name + ":latest"
         let filter: String = "status==completed," + (digest.map { "digest==\($0)" } ?? "image==\(tag)")
         return try await HistoryCommand.records(at: connection, filters: [filter], limit: 1).first
-    }
-
-    /// Downloads and reads images; layers that they share are read once.
-    private func read(_ names: [String]) async throws -> [(image: StoredImage, files: ImageFiles)] {
-        let scratch: ScratchDirectories = ScratchDirectories()
-        let interrupts: Interrupts = Interrupts {
-            scratch.remove()
-            _exit(ExitStatus.cancelled)
-        }
-        defer {
-            interrupts.stop()
-            scratch.remove()
-        }
-        let credentials: DockerConfig = try BuildRunner.credentials(ProcessInfo.processInfo.environment)
-        var (images, known): ([(image: StoredImage, files: ImageFiles)], [Digest: LayerFiles]) = ([], [:])
-        for name in names {
-            do {
-                let store: any ImageStore = try await ImageLocation.store(name, config: config, credentials, scratch)
-                let image: StoredImage = try await StoredImage(
-                    in: store, platform: platform.flatMap(Platform.init), readsProvenance: false)
-                images.append((image, try await ImageFiles(of: image, known: &known)))
-            } catch let error where error is StoredImageError || error is RegistryError {
-                throw CommandError(ReplayReport.line("\(name) cannot be read: \(error)"))
-            }
-        }
-        return images
     }
 }

@@ -21,12 +21,12 @@ struct WasteCommand: AsyncParsableCommand {
     }
 
     private func answer() async throws -> Peerbuild_V1_WasteResponse {
-        try await flags.answer(about: [image]) { builds, connection, options in
+        try await flags.answer(about: [image]) { images, _, connection in
             let request: Peerbuild_V1_WasteRequest = .with {
-                $0.ref = builds[0]
+                $0.ref = images[0].build ?? image
                 $0.platform = flags.platform ?? ""
             }
-            return try await connection.builds.waste(request, options: options)
+            return try await ImageAnalysisFlags.call(connection) { try await $0.builds.waste(request, options: $1) }
         } compute: { images in
             var response: Peerbuild_V1_WasteResponse = .init(ImageWaste(images[0].files))
             response.ref = image

@@ -1,5 +1,5 @@
 internal import Foundation
-internal import OCI
+package import OCI
 
 /// The differences between an original image and its rebuild.
 package struct ImageDifference: Sendable {
@@ -31,21 +31,19 @@ extension ImageDifference {
         self.init(
             layerCounts: (first.layers.count, now.layers.count),
             settings: Self.settings(of: first.configurationText, and: now.configurationText).map(\.name))
-        let steps = Self.steps(of: first)
+        let steps = Self.steps(of: first.configuration)
         let (old, new) = (first.configuration.rootfs.diffIDs, now.configuration.rootfs.diffIDs)
         for index in 0..<min(old.count, new.count) where old[index] != new[index] {
-            let then = try LayerFiles(
-                archive: try await first.store.file(first.layers[index]), expecting: old[index])
-            let again = try LayerFiles(archive: try await now.store.file(now.layers[index]), expecting: new[index])
+            let (then, again) = (try await first.files(ofLayer: index), try await now.files(ofLayer: index))
             layers.append(Layer(index: index, step: steps[index], files: then.changes(in: again)))
         }
     }
 
     /// Returns each layer's instruction, or its number if the image's history is incomplete.
-    static func steps(of image: StoredImage) -> [String] {
-        let made = (image.configuration.history ?? []).filter { $0.emptyLayer != true }
-        return image.layers.indices.map { index in
-            let text = made.count == image.layers.count ? made[index].createdBy ?? "" : ""
+    package static func steps(of image: ImageConfig) -> [String] {
+        let made = (image.history ?? []).filter { $0.emptyLayer != true }
+        return image.rootfs.diffIDs.indices.map { index in
+            let text = made.count == image.rootfs.diffIDs.count ? made[index].createdBy ?? "" : ""
             return text.isEmpty ? "layer \(index + 1)" : text
         }
     }

@@ -1,5 +1,3 @@
-package import OCI
-
 /// The files that an image's layers give together, and those that later layers hide.
 package struct ImageFiles: Sendable {
     typealias Path = LayerFiles.Path
@@ -46,18 +44,6 @@ package struct ImageFiles: Sendable {
         }
         written = [:]
         emptied = [:]
-    }
-
-    /// Downloads and reads all layers of an image; `known` has those of other images, by diff ID.
-    package init(of image: StoredImage, known: inout [Digest: LayerFiles]) async throws {
-        var layers: [LayerFiles] = []
-        for (blob, diffID) in zip(image.layers, image.configuration.rootfs.diffIDs) {
-            if known[diffID] == nil {
-                known[diffID] = try LayerFiles(archive: await image.store.file(blob), expecting: diffID)
-            }
-            if let layer = known[diffID] { layers.append(layer) }
-        }
-        self.init(layers, steps: ImageDifference.steps(of: image))
     }
 
     private mutating func add(_ layer: LayerFiles, at index: Int) {

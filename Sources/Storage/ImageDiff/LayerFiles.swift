@@ -10,13 +10,11 @@ package struct LayerFiles: Sendable {
     /// The maximum total size of a layer's names, link targets and attributes, which stay in memory.
     static let metadataBytesMax = 1 << 30
     /// The maximum content size of a layer.
-    ///
-    /// A small archive can declare huge sparse files, whose holes are hashed too.
-    static let contentBytesMax: Int64 = 256 << 30
+    package static let contentBytesMax: Int64 = 256 << 30
 
     /// A path that is compared byte by byte, without Unicode normalisation.
     package struct Path: Sendable, Hashable, Comparable, ExpressibleByStringLiteral, CustomStringConvertible {
-        var bytes: [UInt8]
+        package let bytes: [UInt8]
 
         init(_ bytes: [UInt8]) { self.bytes = bytes }
         package init(stringLiteral text: String) { bytes = Array(text.utf8) }
@@ -43,7 +41,7 @@ package struct LayerFiles: Sendable {
         }
 
         /// Creates an absolute path from a name in an archive or from a user.
-        init(cleaning text: [UInt8]) {
+        package init(cleaning text: [UInt8]) {
             let names: [[UInt8]] = text.split(separator: UInt8(ascii: "/")).map { Array($0) }.filter {
                 $0 != [UInt8(ascii: ".")]
             }
@@ -55,17 +53,21 @@ package struct LayerFiles: Sendable {
 
     /// One file, directory, link or device.
     package struct File: Sendable, Hashable {
-        var kind: UInt8
-        var mode: UInt16
-        var owner: [UInt32]
+        package var kind: UInt8
+        package var mode: UInt16
+        package var owner: [UInt32]
         /// The target of a link.
-        var target: [UInt8] = []
-        var device: [UInt32] = []
-        var attributes: [ExtendedAttribute] = []
-        /// Comparable only among layers from archives, or among those from manifests.
-        var content: Digest?
-        var size: Int64 = 0
-        var modified: FileTime
+        package var target: [UInt8] = []
+        package var device: [UInt32] = []
+        package var attributes: [ExtendedAttribute] = []
+        /// The digest of its `ChunkedContent`.
+        package var content: Digest?
+        package var size: Int64 = 0
+        package var modified: FileTime
+
+        package init(kind: UInt8, mode: UInt16, owner: [UInt32], modified: FileTime) {
+            (self.kind, self.mode, self.owner, self.modified) = (kind, mode, owner, modified)
+        }
 
         var isDirectory: Bool { kind == TarEntry.Kind.directory.rawValue }
         var isHardLink: Bool { kind == TarEntry.Kind.hardlink.rawValue }
@@ -80,7 +82,7 @@ package struct LayerFiles: Sendable {
         case time
     }
 
-    private(set) var files: [Path: File] = [:]
+    package private(set) var files: [Path: File] = [:]
     /// The paths that it deletes from lower layers, and the directories whose contents there it hides.
     private(set) var whiteouts: [Path] = []
     private(set) var opaqueDirectories: [Path] = []
@@ -96,14 +98,16 @@ package struct LayerFiles: Sendable {
         }
     }
 
+    package init() {}
+
     /// Takes the entries of a manifest.
-    package init(_ manifest: LayerManifest) {
-        files.reserveCapacity(manifest.entries.count)
-        for entry in manifest.entries {
+    package init(_ entries: some Collection<LayerEntry>) {
+        files.reserveCapacity(entries.count)
+        for entry in entries {
             let path: Path = Path([UInt8(ascii: "/")] + entry.path)
             var file: File = File(
-                kind: 0, mode: entry.mode, owner: [entry.uid, entry.gid], attributes: entry.attributes,
-                modified: entry.modified)
+                kind: 0, mode: entry.mode, owner: [entry.uid, entry.gid], modified: entry.modified)
+            file.attributes = entry.attributes
             let kind: TarEntry.Kind
             switch entry.kind {
             case .whiteout:
@@ -124,8 +128,9 @@ package struct LayerFiles: Sendable {
         }
     }
 
-    /// Notes what an archive's entry deletes, if its name is that of a whiteout.
-    private mutating func noteWhiteout(at path: Path) {
+    /// Adds an entry of an archive, and notes what it deletes if its name is that of a whiteout.
+    package mutating func add(_ file: File, at path: Path) {
+        files[path] = file
         guard let directory = path.parent, let name = path.whiteoutName else { return }
         if name.elementsEqual(".wh..opq".utf8) {
             opaqueDirectories.append(directory)
@@ -139,7 +144,6 @@ package struct LayerFiles: Sendable {
         var reader = TarReader(stream)
         while let entry = try reader.next() {
             let path = Path(cleaning: entry.name)
-            noteWhiteout(at: path)
             // Reject duplicates: a hard link between two entries of one name would keep the first entry's content.
             if let first = files[path], first.kind != entry.kind.rawValue || entry.kind != .directory {
                 throw StoredImageError.corrupt(expected, "it has the file \(path) twice")
@@ -155,7 +159,7 @@ package struct LayerFiles: Sendable {
                     "it has more than the \(Self.filesMax) files, \(Self.contentBytesMax >> 30) GiB of content or "
                         + "\(Self.metadataBytesMax >> 30) GiB of names and attributes that are compared")
             }
-            files[path] = try Self.file(entry, &reader)
+            add(try Self.file(entry, &reader), at: path)
         }
         let actual = try stream.digest()
         guard actual == expected else {
@@ -165,27 +169,20 @@ package struct LayerFiles: Sendable {
 
     private static func file(_ entry: TarEntry, _ reader: inout TarReader) throws -> File {
         var file = File(
-            kind: entry.kind.rawValue, mode: entry.mode, owner: [entry.uid, entry.gid], target: entry.linkName,
-            device: [entry.major, entry.minor], attributes: entry.attributes, modified: entry.modified)
+            kind: entry.kind.rawValue, mode: entry.mode, owner: [entry.uid, entry.gid], modified: entry.modified)
+        (file.target, file.attributes) = (entry.linkName, entry.attributes)
+        if entry.kind == .characterDevice || entry.kind == .blockDevice { file.device = [entry.major, entry.minor] }
         guard entry.kind == .file else { return file }
         file.size = entry.size
-        var hasher = DigestHasher()
+        var chunker: ContentChunker = ContentChunker(size: entry.size)
         var position: Int64 = 0
-        /// Holes of sparse files are zeros.
-        func fill(to end: Int64) {
-            while position < end {
-                let zeros = [UInt8](repeating: 0, count: Int(min(end - position, 1 << 20)))
-                hasher.update(zeros)
-                position += Int64(zeros.count)
-            }
-        }
         try reader.content(of: entry) { piece, offset in
-            fill(to: offset)
-            hasher.update(piece)
-            position += Int64(piece.count)
+            chunker.update(zeros: offset - position)
+            chunker.update(piece)
+            position = offset + Int64(piece.count)
         }
-        fill(to: entry.size)
-        file.content = hasher.finish()
+        chunker.update(zeros: entry.size - position)
+        file.content = chunker.finish().digest
         return file
     }
 
@@ -202,7 +199,7 @@ package struct LayerFiles: Sendable {
     static func change(_ first: File, _ now: File) -> Change {
         guard first.kind == now.kind else { return .changed(["type"]) }
         var parts: [String] = []
-        if first.content != now.content { parts.append("contents") }
+        if first.content != now.content || first.size != now.size { parts.append("contents") }
         if first.target != now.target { parts.append("target") }
         if first.device != now.device { parts.append("device") }
         if first.mode != now.mode { parts.append("mode") }

@@ -48,6 +48,11 @@ package struct StoredImage: Sendable {
         provenance = try await Self.provenance(readsProvenance ? statements : nil, in: store)
     }
 
+    /// Downloads and reads a layer; 0 is the lowest.
+    package func files(ofLayer index: Int) async throws -> LayerFiles {
+        try LayerFiles(archive: await store.file(layers[index]), expecting: configuration.rootfs.diffIDs[index])
+    }
+
     private static func choose(among images: [Descriptor], for wanted: Platform?) throws -> Descriptor {
         func isFor(_ platform: Platform, _ image: Descriptor) -> Bool {
             guard let own = image.platform else { return images.count == 1 }

@@ -137,3 +137,13 @@ extension [LayerEntry] {
         }
     }
 }
+
+extension LayerEntry {
+    /// The entry with its time clamped to `latest`, in Unix seconds, and with all attributes or only its capabilities.
+    package func archived(latest: Int64?, allAttributes: Bool) -> LayerEntry {
+        var entry: LayerEntry = self
+        if let latest, !isWhiteout { entry.modified = min(modified, FileTime(seconds: latest)) }
+        if !allAttributes { entry.attributes.removeAll { !$0.name.elementsEqual("security.capability".utf8) } }
+        return entry
+    }
+}

@@ -97,7 +97,11 @@ def check(seed, base, options, work):
                 expect(f"{what}, waste {source}", [int(waste["bytes"]), int(waste.get("hiddenBytes", 0))], [sum(layers), sum(layers) - files[2]])
                 if kind in previous:
                     check_difference(f"{what}, diff {source}", ask("diff", previous[kind][0], image, *source), previous[kind][1], files)
-            previous[kind] = (image, files)
+            if kind in previous:
+                check_difference(f"{what}, diff from a layout", ask("diff", previous[kind][2], image), previous[kind][1], files)
+            same = ask("diff", image, layout)
+            expect(f"{what}, diff with its own layout", sorted(same.keys() - {"notes"}), ["first", "second"])
+            previous[kind] = (image, files, layout)
 
 
 def main():

@@ -178,8 +178,22 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         try await answering(context) { await RepeatsQuery(builds: $0).answer(step: request.step) }
     }
 
-    func diff(request: Peerbuild_V1_DiffRequest, context: ServerContext) async throws -> Peerbuild_V1_DiffResponse {
-        try await answering(context) { try await ImageQuery(builds: $0).diff(request) }
+    func diff(
+        request: RPCAsyncSequence<Peerbuild_V1_DiffRequest, any Error>, context: ServerContext
+    ) async throws -> Peerbuild_V1_DiffResponse {
+        try await answering(context) { builds in
+            // A client that stops sending must not keep the memory for listings.
+            let timeout: RPCError = RPCError(code: .deadlineExceeded, message: "the diff has not ended in 3 minutes")
+            return try await withTimeout(.seconds(180), orThrow: timeout) {
+                var first: Peerbuild_V1_DiffRequest?
+                var listings: LayerListings = LayerListings()
+                for try await message in request {
+                    for listing in message.listings { try listings.add(listing) }
+                    first = first ?? message
+                }
+                return try await ImageQuery(builds: builds).diff(first ?? .init(), listed: listings.layers)
+            }
+        }
     }
 
     func waste(request: Peerbuild_V1_WasteRequest, context: ServerContext) async throws -> Peerbuild_V1_WasteResponse {

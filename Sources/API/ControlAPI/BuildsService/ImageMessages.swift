@@ -40,8 +40,8 @@ extension Peerbuild_V1_DiffResponse {
     }
 
     /// Adds the fields in which two configurations differ.
-    package mutating func setSettings(from first: StoredImage, to second: StoredImage) {
-        settings = ImageDifference.settings(of: first.configurationText, and: second.configurationText).map { setting in
+    package mutating func setSettings(from first: [UInt8], to second: [UInt8]) {
+        settings = ImageDifference.settings(of: first, and: second).map { setting in
             .with {
                 $0.name = setting.name
                 $0.before = setting.before

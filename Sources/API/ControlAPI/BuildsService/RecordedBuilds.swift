@@ -47,7 +47,7 @@ struct RecordedBuilds: Sendable {
     /// The layers must come from the report of a visible build, because knowing an ID is no permission.
     func manifests<Value: Sendable>(
         of layers: [Peerbuild_V1_RecordedLayer], within limit: Duration,
-        as transform: @escaping @Sendable (LayerManifest) -> Value
+        as transform: @escaping @Sendable (LayerManifest, Peerbuild_V1_RecordedLayer) -> Value
     ) async -> [Value?] {
         let deadline: ContinuousClock.Instant = .now + limit
         return await layers.concurrentMap(limit: Self.readsMax) { [backend] layer -> Value? in
@@ -55,7 +55,7 @@ struct RecordedBuilds: Sendable {
             let manifest: LayerManifest?? = try? await withTimeout(deadline - .now) {
                 await backend.manifest(of: id, from: layer.holders.map { PeerID(rawValue: $0) })
             }
-            return (manifest ?? nil).map(transform)
+            return (manifest ?? nil).map { transform($0, layer) }
         }
     }
 }

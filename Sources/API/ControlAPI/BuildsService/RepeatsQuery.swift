@@ -70,7 +70,7 @@ struct RepeatsQuery: Sendable {
                 of: runs.prefix(Self.causesMax).map { ($0.build.entry, $0.step.digest) }) ?? ""
         let manifests: [LayerManifest] = await builds.manifests(
             of: runs.prefix(2).compactMap(\.step.layers.last), within: Self.timeout
-        ) { $0 }.compactMap(\.self)
+        ) { manifest, _ in manifest }.compactMap(\.self)
         guard manifests.count == 2,
             let output = try? await Computation.run({ RepeatedOutput(manifests[0], after: manifests[1]) })
         else { return step }

@@ -23,8 +23,8 @@ struct StepSizes: Sendable {
         var seen: Set<Data> = []
         let layers: [Peerbuild_V1_RecordedLayer] = (report.vertices + old).flatMap(\.layers)
             .filter { seen.insert($0.id).inserted }
-        let found: [Size?] = await builds.manifests(of: layers, within: Self.timeout) {
-            ($0.contentBytes, $0.fileCount)
+        let found: [Size?] = await builds.manifests(of: layers, within: Self.timeout) { manifest, _ in
+            (manifest.contentBytes, manifest.fileCount)
         }
         let sizes: [Data: Size] = Dictionary(uniqueKeysWithValues: zip(layers.map(\.id), found)).compactMapValues(
             \.self)

@@ -18,7 +18,10 @@ struct BuildDetails: Sendable {
         let summary: SummarizedBuild? = try await history.summaries(.reference(reference)).first
         var answer: ItemLine = summary?.line ?? ItemLine("")
         guard let (entry, record) = await history.record(of: reference), !entry.isRunning else {
-            guard summary != nil else { throw BuildError("no live node has a record or a summary of this build") }
+            guard summary != nil else {
+                let missing: String = history.missingSummaries.map { "; " + $0 } ?? ""
+                throw BuildError("no live node has a record or a summary of this build" + missing)
+            }
             answer.add("expired", count: 1)
             return answer
         }

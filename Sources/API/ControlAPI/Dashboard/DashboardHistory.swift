@@ -72,7 +72,9 @@ struct DashboardHistory: DashboardHistoryReader {
                 $0.second = reference
                 $0.path = "/"
             }
-            return try await ImageQuery(builds: builds).diff(request).jsonUTF8Bytes()
+            let response: Peerbuild_V1_DiffResponse = try await ImageQuery(builds: builds).diff(request)
+            guard response.lackingLayers.isEmpty else { throw BuildError(response.notes.joined()) }
+            return try response.jsonUTF8Bytes()
         case "/live/waste":
             return try await ImageQuery(builds: builds).waste(.with { $0.ref = reference }).jsonUTF8Bytes()
         case "/live/repeats":
@@ -88,6 +90,7 @@ struct DashboardHistory: DashboardHistoryReader {
             guard let text = query["text"], !text.isEmpty else { throw BuildError("a search needs a text") }
             var found: ItemLine = ItemLine("")
             found.add("builds", objects: try await history.summaries(.text(text)).prefix(Self.foundMax).map(\.line))
+            found.add("missing", history.missingSummaries)
             return found.object
         default: return nil
         }

@@ -22,6 +22,7 @@ struct TrendQuery: Sendable {
         let found: [SummarizedBuild] = try await history.summaries(.rows(Array(Set(named.map(\.row)))))
         let builds: [Int64: SummarizedBuild] = Dictionary(found.map { ($0.row, $0) }) { first, _ in first }
         var answer: ItemLine = BuildTotals(all).line
+        answer.add("missing", history.missingSummaries)
         answer.add("newest", objects: newest.compactMap { builds[$0.row]?.line })
         answer.add(
             "periods",
@@ -69,6 +70,7 @@ struct TrendQuery: Sendable {
         async let stored: [String: Int64] = storedBytes()
         let all: [BuildProject: [BuildMeasurements]] = try await history.measurements(of: nil, since: since)
         var answer: ItemLine = BuildTotals(all.values.joined()).line
+        answer.add("missing", history.missingSummaries)
         let peaks: [Int64: Int] = SlotDemand.peaks(of: all.values.joined())
         answer.add(
             "days",

@@ -56,8 +56,13 @@ extension ControlService {
                     }
                 }
             }
-            let notice = UnansweredNodes.notice(await cluster.unansweredNodes(since: start))
-            return notice.map { [UnansweredNodes.trailer: .binary(Array($0.utf8))] } ?? [:]
+            let notices: [String?] = [
+                UnansweredNodes.notice(await cluster.unansweredNodes(since: start)),
+                filter.searchedTexts.isEmpty ? nil : history.missingSummaries,
+            ]
+            return notices.compactMap(\.self).reduce(into: [:]) {
+                $0.addBinary(Array($1.utf8), forKey: UnansweredNodes.trailer)
+            }
         }
     }
 

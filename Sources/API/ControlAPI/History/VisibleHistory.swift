@@ -52,6 +52,8 @@ struct VisibleHistory: BuildRecords {
         try await all.builds(selection, for: viewer)
     }
 
+    var missingSummaries: String? { all.missingSummaries }
+
     func measurements(of project: BuildProject?, since: Int64) async throws -> [BuildProject: [BuildMeasurements]] {
         try await all.measurements(of: project, since: since, for: viewer)
     }

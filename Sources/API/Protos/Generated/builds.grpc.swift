@@ -110,7 +110,7 @@ package enum Peerbuild_V1_Builds: Sendable {
             package static let descriptor = GRPCCore.MethodDescriptor(
                 service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Builds"),
                 method: "Diff",
-                type: .unary
+                type: .clientStreaming
             )
         }
         /// Namespace for "Waste" metadata.
@@ -288,7 +288,7 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Compares the images of two builds. FAILED_PRECONDITION means that the cluster lacks a layer.
+        /// > Compares two images. FAILED_PRECONDITION means that only a client that downloads both can do that.
         ///
         /// - Parameters:
         ///   - request: A streaming request of `Peerbuild_V1_DiffRequest` messages.
@@ -459,17 +459,17 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Compares the images of two builds. FAILED_PRECONDITION means that the cluster lacks a layer.
+        /// > Compares two images. FAILED_PRECONDITION means that only a client that downloads both can do that.
         ///
         /// - Parameters:
-        ///   - request: A request containing a single `Peerbuild_V1_DiffRequest` message.
+        ///   - request: A streaming request of `Peerbuild_V1_DiffRequest` messages.
         ///   - context: Context providing information about the RPC.
         /// - Throws: Any error which occurred during the processing of the request. Thrown errors
         ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
         ///     to an internal error.
         /// - Returns: A response containing a single `Peerbuild_V1_DiffResponse` message.
         func diff(
-            request: GRPCCore.ServerRequest<Peerbuild_V1_DiffRequest>,
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_DiffRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_DiffResponse>
 
@@ -630,17 +630,17 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Compares the images of two builds. FAILED_PRECONDITION means that the cluster lacks a layer.
+        /// > Compares two images. FAILED_PRECONDITION means that only a client that downloads both can do that.
         ///
         /// - Parameters:
-        ///   - request: A `Peerbuild_V1_DiffRequest` message.
+        ///   - request: A stream of `Peerbuild_V1_DiffRequest` messages.
         ///   - context: Context providing information about the RPC.
         /// - Throws: Any error which occurred during the processing of the request. Thrown errors
         ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
         ///     to an internal error.
         /// - Returns: A `Peerbuild_V1_DiffResponse` to respond with.
         func diff(
-            request: Peerbuild_V1_DiffRequest,
+            request: GRPCCore.RPCAsyncSequence<Peerbuild_V1_DiffRequest, any Swift.Error>,
             context: GRPCCore.ServerContext
         ) async throws -> Peerbuild_V1_DiffResponse
 
@@ -862,7 +862,7 @@ extension Peerbuild_V1_Builds.ServiceProtocol {
         context: GRPCCore.ServerContext
     ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_DiffResponse> {
         let response = try await self.diff(
-            request: GRPCCore.ServerRequest(stream: request),
+            request: request,
             context: context
         )
         return GRPCCore.StreamingServerResponse(single: response)
@@ -981,12 +981,12 @@ extension Peerbuild_V1_Builds.SimpleServiceProtocol {
     }
 
     package func diff(
-        request: GRPCCore.ServerRequest<Peerbuild_V1_DiffRequest>,
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_DiffRequest>,
         context: GRPCCore.ServerContext
     ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_DiffResponse> {
         return GRPCCore.ServerResponse<Peerbuild_V1_DiffResponse>(
             message: try await self.diff(
-                request: request.message,
+                request: request.messages,
                 context: context
             ),
             metadata: [:]
@@ -1171,10 +1171,10 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Compares the images of two builds. FAILED_PRECONDITION means that the cluster lacks a layer.
+        /// > Compares two images. FAILED_PRECONDITION means that only a client that downloads both can do that.
         ///
         /// - Parameters:
-        ///   - request: A request containing a single `Peerbuild_V1_DiffRequest` message.
+        ///   - request: A streaming request producing `Peerbuild_V1_DiffRequest` messages.
         ///   - serializer: A serializer for `Peerbuild_V1_DiffRequest` messages.
         ///   - deserializer: A deserializer for `Peerbuild_V1_DiffResponse` messages.
         ///   - options: Options to apply to this RPC.
@@ -1183,7 +1183,7 @@ extension Peerbuild_V1_Builds {
         ///       already finished.
         /// - Returns: The result of `handleResponse`.
         func diff<Result>(
-            request: GRPCCore.ClientRequest<Peerbuild_V1_DiffRequest>,
+            request: GRPCCore.StreamingClientRequest<Peerbuild_V1_DiffRequest>,
             serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_DiffRequest>,
             deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_DiffResponse>,
             options: GRPCCore.CallOptions,
@@ -1457,10 +1457,10 @@ extension Peerbuild_V1_Builds {
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Compares the images of two builds. FAILED_PRECONDITION means that the cluster lacks a layer.
+        /// > Compares two images. FAILED_PRECONDITION means that only a client that downloads both can do that.
         ///
         /// - Parameters:
-        ///   - request: A request containing a single `Peerbuild_V1_DiffRequest` message.
+        ///   - request: A streaming request producing `Peerbuild_V1_DiffRequest` messages.
         ///   - serializer: A serializer for `Peerbuild_V1_DiffRequest` messages.
         ///   - deserializer: A deserializer for `Peerbuild_V1_DiffResponse` messages.
         ///   - options: Options to apply to this RPC.
@@ -1469,7 +1469,7 @@ extension Peerbuild_V1_Builds {
         ///       already finished.
         /// - Returns: The result of `handleResponse`.
         package func diff<Result>(
-            request: GRPCCore.ClientRequest<Peerbuild_V1_DiffRequest>,
+            request: GRPCCore.StreamingClientRequest<Peerbuild_V1_DiffRequest>,
             serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_DiffRequest>,
             deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_DiffResponse>,
             options: GRPCCore.CallOptions = .defaults,
@@ -1477,7 +1477,7 @@ extension Peerbuild_V1_Builds {
                 try response.message
             }
         ) async throws -> Result where Result: Sendable {
-            try await self.client.unary(
+            try await self.client.clientStreaming(
                 request: request,
                 descriptor: Peerbuild_V1_Builds.Method.Diff.descriptor,
                 serializer: serializer,
@@ -1734,17 +1734,17 @@ extension Peerbuild_V1_Builds.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Compares the images of two builds. FAILED_PRECONDITION means that the cluster lacks a layer.
+    /// > Compares two images. FAILED_PRECONDITION means that only a client that downloads both can do that.
     ///
     /// - Parameters:
-    ///   - request: A request containing a single `Peerbuild_V1_DiffRequest` message.
+    ///   - request: A streaming request producing `Peerbuild_V1_DiffRequest` messages.
     ///   - options: Options to apply to this RPC.
     ///   - handleResponse: A closure which handles the response and returns its result to
     ///       the caller. Returning from the closure will cancel the RPC if it hasn't
     ///       already finished.
     /// - Returns: The result of `handleResponse`.
     package func diff<Result>(
-        request: GRPCCore.ClientRequest<Peerbuild_V1_DiffRequest>,
+        request: GRPCCore.StreamingClientRequest<Peerbuild_V1_DiffRequest>,
         options: GRPCCore.CallOptions = .defaults,
         onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_DiffResponse>) async throws -> Result = { response in
             try response.message
@@ -2019,27 +2019,28 @@ extension Peerbuild_V1_Builds.ClientProtocol {
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Compares the images of two builds. FAILED_PRECONDITION means that the cluster lacks a layer.
+    /// > Compares two images. FAILED_PRECONDITION means that only a client that downloads both can do that.
     ///
     /// - Parameters:
-    ///   - message: request message to send.
     ///   - metadata: Additional metadata to send, defaults to empty.
     ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - producer: A closure producing request messages to send to the server. Returning
+    ///       from the closure closes the request stream.
     ///   - handleResponse: A closure which handles the response and returns its result to
     ///       the caller. Returning from the closure will cancel the RPC if it hasn't
     ///       already finished.
     /// - Returns: The result of `handleResponse`.
     package func diff<Result>(
-        _ message: Peerbuild_V1_DiffRequest,
         metadata: GRPCCore.Metadata = [:],
         options: GRPCCore.CallOptions = .defaults,
+        requestProducer producer: @Sendable @escaping (GRPCCore.RPCWriter<Peerbuild_V1_DiffRequest>) async throws -> Void,
         onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_DiffResponse>) async throws -> Result = { response in
             try response.message
         }
     ) async throws -> Result where Result: Sendable {
-        let request = GRPCCore.ClientRequest<Peerbuild_V1_DiffRequest>(
-            message: message,
-            metadata: metadata
+        let request = GRPCCore.StreamingClientRequest<Peerbuild_V1_DiffRequest>(
+            metadata: metadata,
+            producer: producer
         )
         return try await self.diff(
             request: request,

@@ -430,12 +430,63 @@ package nonisolated struct Peerbuild_V1_FileGroup: Sendable {
   package init() {}
 }
 
+/// Entries of a layer's archive, which a client has read.
+package nonisolated struct Peerbuild_V1_LayerListing: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var diffID: String = String()
+
+  package var entries: [Peerbuild_V1_LayerListing.Entry] = []
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated struct Entry: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var path: Data = Data()
+
+    /// The type flag of its tar header.
+    package var kind: UInt32 = 0
+
+    package var mode: UInt32 = 0
+
+    package var owner: [UInt32] = []
+
+    package var target: Data = Data()
+
+    package var device: [UInt32] = []
+
+    /// Names and values, alternately.
+    package var attributes: [Data] = []
+
+    /// The digest that a layer's manifest would have for it.
+    package var content: Data = Data()
+
+    package var size: UInt64 = 0
+
+    package var seconds: Int64 = 0
+
+    package var nanoseconds: UInt32 = 0
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package init() {}
+}
+
+/// Only the first message of a call names the images; the others continue its listings.
 package nonisolated struct Peerbuild_V1_DiffRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  /// References of builds.
+  /// References of builds, or names of other images.
   package var first: String = String()
 
   package var second: String = String()
@@ -444,6 +495,13 @@ package nonisolated struct Peerbuild_V1_DiffRequest: Sendable {
 
   /// Only files at or below this path.
   package var path: String = String()
+
+  /// Set for an image that is not a build's.
+  package var firstConfiguration: Data = Data()
+
+  package var secondConfiguration: Data = Data()
+
+  package var listings: [Peerbuild_V1_LayerListing] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -479,6 +537,9 @@ package nonisolated struct Peerbuild_V1_DiffResponse: Sendable {
   package var groupsLeftOut: UInt32 = 0
 
   package var notes: [String] = []
+
+  /// Instead of an answer, the diff IDs of the layers whose listings the request needs.
+  package var lackingLayers: [String] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -1585,9 +1646,124 @@ nonisolated extension Peerbuild_V1_FileGroup: SwiftProtobuf.Message, SwiftProtob
   }
 }
 
+nonisolated extension Peerbuild_V1_LayerListing: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".LayerListing"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}diff_id\0\u{1}entries\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.diffID) }()
+      case 2: try { try decoder.decodeRepeatedMessageField(value: &self.entries) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.diffID.isEmpty {
+      try visitor.visitSingularStringField(value: self.diffID, fieldNumber: 1)
+    }
+    if !self.entries.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.entries, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_LayerListing, rhs: Peerbuild_V1_LayerListing) -> Bool {
+    if lhs.diffID != rhs.diffID {return false}
+    if lhs.entries != rhs.entries {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_V1_LayerListing.Entry: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_V1_LayerListing.protoMessageName + ".Entry"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}path\0\u{1}kind\0\u{1}mode\0\u{1}owner\0\u{1}target\0\u{1}device\0\u{1}attributes\0\u{1}content\0\u{1}size\0\u{1}seconds\0\u{1}nanoseconds\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.path) }()
+      case 2: try { try decoder.decodeSingularUInt32Field(value: &self.kind) }()
+      case 3: try { try decoder.decodeSingularUInt32Field(value: &self.mode) }()
+      case 4: try { try decoder.decodeRepeatedUInt32Field(value: &self.owner) }()
+      case 5: try { try decoder.decodeSingularBytesField(value: &self.target) }()
+      case 6: try { try decoder.decodeRepeatedUInt32Field(value: &self.device) }()
+      case 7: try { try decoder.decodeRepeatedBytesField(value: &self.attributes) }()
+      case 8: try { try decoder.decodeSingularBytesField(value: &self.content) }()
+      case 9: try { try decoder.decodeSingularUInt64Field(value: &self.size) }()
+      case 10: try { try decoder.decodeSingularSInt64Field(value: &self.seconds) }()
+      case 11: try { try decoder.decodeSingularUInt32Field(value: &self.nanoseconds) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.path.isEmpty {
+      try visitor.visitSingularBytesField(value: self.path, fieldNumber: 1)
+    }
+    if self.kind != 0 {
+      try visitor.visitSingularUInt32Field(value: self.kind, fieldNumber: 2)
+    }
+    if self.mode != 0 {
+      try visitor.visitSingularUInt32Field(value: self.mode, fieldNumber: 3)
+    }
+    if !self.owner.isEmpty {
+      try visitor.visitPackedUInt32Field(value: self.owner, fieldNumber: 4)
+    }
+    if !self.target.isEmpty {
+      try visitor.visitSingularBytesField(value: self.target, fieldNumber: 5)
+    }
+    if !self.device.isEmpty {
+      try visitor.visitPackedUInt32Field(value: self.device, fieldNumber: 6)
+    }
+    if !self.attributes.isEmpty {
+      try visitor.visitRepeatedBytesField(value: self.attributes, fieldNumber: 7)
+    }
+    if !self.content.isEmpty {
+      try visitor.visitSingularBytesField(value: self.content, fieldNumber: 8)
+    }
+    if self.size != 0 {
+      try visitor.visitSingularUInt64Field(value: self.size, fieldNumber: 9)
+    }
+    if self.seconds != 0 {
+      try visitor.visitSingularSInt64Field(value: self.seconds, fieldNumber: 10)
+    }
+    if self.nanoseconds != 0 {
+      try visitor.visitSingularUInt32Field(value: self.nanoseconds, fieldNumber: 11)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_LayerListing.Entry, rhs: Peerbuild_V1_LayerListing.Entry) -> Bool {
+    if lhs.path != rhs.path {return false}
+    if lhs.kind != rhs.kind {return false}
+    if lhs.mode != rhs.mode {return false}
+    if lhs.owner != rhs.owner {return false}
+    if lhs.target != rhs.target {return false}
+    if lhs.device != rhs.device {return false}
+    if lhs.attributes != rhs.attributes {return false}
+    if lhs.content != rhs.content {return false}
+    if lhs.size != rhs.size {return false}
+    if lhs.seconds != rhs.seconds {return false}
+    if lhs.nanoseconds != rhs.nanoseconds {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
 nonisolated extension Peerbuild_V1_DiffRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".DiffRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}first\0\u{1}second\0\u{1}platform\0\u{1}path\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}first\0\u{1}second\0\u{1}platform\0\u{1}path\0\u{3}first_configuration\0\u{3}second_configuration\0\u{1}listings\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1599,6 +1775,9 @@ nonisolated extension Peerbuild_V1_DiffRequest: SwiftProtobuf.Message, SwiftProt
       case 2: try { try decoder.decodeSingularStringField(value: &self.second) }()
       case 3: try { try decoder.decodeSingularStringField(value: &self.platform) }()
       case 4: try { try decoder.decodeSingularStringField(value: &self.path) }()
+      case 5: try { try decoder.decodeSingularBytesField(value: &self.firstConfiguration) }()
+      case 6: try { try decoder.decodeSingularBytesField(value: &self.secondConfiguration) }()
+      case 7: try { try decoder.decodeRepeatedMessageField(value: &self.listings) }()
       default: break
       }
     }
@@ -1617,6 +1796,15 @@ nonisolated extension Peerbuild_V1_DiffRequest: SwiftProtobuf.Message, SwiftProt
     if !self.path.isEmpty {
       try visitor.visitSingularStringField(value: self.path, fieldNumber: 4)
     }
+    if !self.firstConfiguration.isEmpty {
+      try visitor.visitSingularBytesField(value: self.firstConfiguration, fieldNumber: 5)
+    }
+    if !self.secondConfiguration.isEmpty {
+      try visitor.visitSingularBytesField(value: self.secondConfiguration, fieldNumber: 6)
+    }
+    if !self.listings.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.listings, fieldNumber: 7)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -1625,6 +1813,9 @@ nonisolated extension Peerbuild_V1_DiffRequest: SwiftProtobuf.Message, SwiftProt
     if lhs.second != rhs.second {return false}
     if lhs.platform != rhs.platform {return false}
     if lhs.path != rhs.path {return false}
+    if lhs.firstConfiguration != rhs.firstConfiguration {return false}
+    if lhs.secondConfiguration != rhs.secondConfiguration {return false}
+    if lhs.listings != rhs.listings {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -1632,7 +1823,7 @@ nonisolated extension Peerbuild_V1_DiffRequest: SwiftProtobuf.Message, SwiftProt
 
 nonisolated extension Peerbuild_V1_DiffResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".DiffResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}first\0\u{1}second\0\u{1}settings\0\u{1}bytes\0\u{1}added\0\u{1}removed\0\u{1}changed\0\u{3}times_only\0\u{1}groups\0\u{3}groups_left_out\0\u{1}notes\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}first\0\u{1}second\0\u{1}settings\0\u{1}bytes\0\u{1}added\0\u{1}removed\0\u{1}changed\0\u{3}times_only\0\u{1}groups\0\u{3}groups_left_out\0\u{1}notes\0\u{3}lacking_layers\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1651,6 +1842,7 @@ nonisolated extension Peerbuild_V1_DiffResponse: SwiftProtobuf.Message, SwiftPro
       case 9: try { try decoder.decodeRepeatedMessageField(value: &self.groups) }()
       case 10: try { try decoder.decodeSingularUInt32Field(value: &self.groupsLeftOut) }()
       case 11: try { try decoder.decodeRepeatedStringField(value: &self.notes) }()
+      case 12: try { try decoder.decodeRepeatedStringField(value: &self.lackingLayers) }()
       default: break
       }
     }
@@ -1690,6 +1882,9 @@ nonisolated extension Peerbuild_V1_DiffResponse: SwiftProtobuf.Message, SwiftPro
     if !self.notes.isEmpty {
       try visitor.visitRepeatedStringField(value: self.notes, fieldNumber: 11)
     }
+    if !self.lackingLayers.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.lackingLayers, fieldNumber: 12)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -1705,6 +1900,7 @@ nonisolated extension Peerbuild_V1_DiffResponse: SwiftProtobuf.Message, SwiftPro
     if lhs.groups != rhs.groups {return false}
     if lhs.groupsLeftOut != rhs.groupsLeftOut {return false}
     if lhs.notes != rhs.notes {return false}
+    if lhs.lackingLayers != rhs.lackingLayers {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -12,6 +12,8 @@ package protocol BuildSummaries: Sendable {
         of project: BuildProject?, since: Int64, for viewer: BuildViewer
     ) async throws -> [BuildProject: [BuildMeasurements]]
     func builds(_ selection: SummarizedBuild.Selection, for viewer: BuildViewer) async throws -> [SummarizedBuild]
+    /// A sentence about the summaries that this node has not been able to read yet.
+    var missingSummaries: String? { get }
 }
 
 /// The builds of one name in one scope.

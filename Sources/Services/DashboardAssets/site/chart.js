@@ -19,6 +19,9 @@ export const heading = (name, note) => h('div.title', h('h2', name), h('span.hin
  */
 export const pending = result => h('p.empty', result?.error ?? 'Loading…');
 
+/** @param {{missing?: string} | undefined} answer */
+export const missing = answer => answer?.missing && h('p.missing', `Note: ${answer.missing}.`);
+
 /**
  * @param {string} name @param {string} note @param {Bar[]} bars @param {(value: number) => string} format
  * @param {Intl.DateTimeFormat} [dates]

@@ -1,6 +1,6 @@
 // The text panels of the start page and the cluster's page: summary, queue, builds, projects, saved images and node health.
 
-import {heading} from './chart.js';
+import {heading, missing} from './chart.js';
 import {allBuilds, hue, model, now, query, savedImages} from './model.js';
 import {summaryRow} from './project.js';
 import {badge, buildLink, buildState, count, duration, h, meter, moment, owner, parts, projectLink, shortTag, size, sum, title} from './format.js';
@@ -103,18 +103,19 @@ export function builds() {
       h('small', [moment(build.start, now()), shortTag(build), owner(build), build.home && `on ${build.home}`, `${build.completed ?? 0} of ${count(build.total ?? 0, 'step')}`,
         build.cached && `${build.cached} cached`].filter(Boolean).map((fact, index) => [index && ' · ', h('span.fact', fact)]))),
     h('span.side', {'--hue': hue(build)}, h('b', duration((build.end ?? build.isLost ?? now()) - build.start)), !build.end && meter(build.completed / build.total)));
-  const searched = summaries(), found = searched?.filter(build => !all.some(other => other.ref === build.ref)) ?? [];
+  const searched = summaries(), found = (searched?.builds ?? []).filter(build =>
+    (!filter.state || build.status === filter.state) && !all.some(other => other.ref === build.ref));
   if (!all.length && !found.length) {
-    return h('p.empty', !searched || !model.hasList ? 'Looking for builds…' : isFiltered() ? 'No build matches.' : 'There are no builds yet.');
+    return [h('p.empty', !searched || !model.hasList ? 'Looking for builds…' : isFiltered() ? 'No build matches.' : 'There are no builds yet.'), missing(searched)];
   }
-  return [firstOf('builds', all, 12, row), firstOf('found', found, 12, summaryRow)];
+  return [firstOf('builds', all, 12, row), firstOf('found', found, 12, summaryRow), missing(searched)];
 }
 
 // Finds a tag, a digest or a commit in the last 90 days, once the user has stopped typing; undefined until then.
 function summaries() {
-  if (filter.text.length < 4) return [];
+  if (filter.text.length < 4) return {};
   const result = Date.now() - filter.typedAt < 400 ? undefined : query(`live/search?text=${encodeURIComponent(filter.text)}`, {ttl: 30e3});
-  return result && (result.answer?.builds ?? []).filter(build => !filter.state || build.status === filter.state);
+  return result && (result.answer ?? {});
 }
 
 export function projects() {

@@ -1,7 +1,7 @@
 // The page of a project, and what the other pages show of the summary of a build.
 
 import {repeats} from './answers.js';
-import {chart, heading, hitRate, pending, percent} from './chart.js';
+import {chart, heading, hitRate, missing, pending, percent} from './chart.js';
 import {now, query} from './model.js';
 import {badge, buildLink, count, duration, h, moment, projectLink, size, tile, title} from './format.js';
 
@@ -58,11 +58,11 @@ function jumpRow(jump) {
 /** @param {string} scope @param {string} name */
 export function project(scope, name) {
   const chosen = `scope=${encodeURIComponent(scope)}&name=${encodeURIComponent(name)}`, result = query(`live/project?${chosen}`, {ttl: 30e3});
-  /** @type {import('./chart.js').Totals & {periods: Period[], jumps?: Jump[], newest?: Summary[]} | undefined} */
+  /** @type {import('./chart.js').Totals & {periods: Period[], jumps?: Jump[], newest?: Summary[], missing?: string} | undefined} */
   const answer = result?.answer;
   const head = h('h1', name || 'Unnamed builds');
   if (!answer) return [head, pending(result)];
-  if (!answer.builds) return [head, h('p', 'You can see no build of this project in the last 90 days.')];
+  if (!answer.builds) return [head, missing(answer), h('p', 'You can see no build of this project in the last 90 days.')];
   const {periods, jumps = []} = answer, isEach = periods.length === answer.builds;
   /** @param {'time' | 'size'} measure */
   const bars = measure => periods.map((period, index) => {
@@ -72,7 +72,7 @@ export function project(scope, name) {
   });
   const note = isEach ? 'each successful build' : 'median of the successful builds';
   return [
-    head, h('p', [scope && `In ${scope}`, `${count(answer.builds, 'build')} in the last 90 days`, `${answer.failed} failed`, `${duration(answer.cpu)} of CPU time`].filter(Boolean).join(' · ')),
+    head, missing(answer), h('p', [scope && `In ${scope}`, `${count(answer.builds, 'build')} in the last 90 days`, `${answer.failed} failed`, `${duration(answer.cpu)} of CPU time`].filter(Boolean).join(' · ')),
     h('div.charts', chart('Build time', note, bars('time'), duration), chart('Image size', note, bars('size'), size),
       chart('Hit rate', 'of the steps', periods.map(period => ({start: period.start, value: hitRate(period), href: period.timeBuild && buildLink(period.timeBuild)})), percent)),
     h('div.columns',

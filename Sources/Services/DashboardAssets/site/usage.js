@@ -1,6 +1,6 @@
 // The page of what teams and projects have used.
 
-import {chart, heading, hitRate, pending, percent} from './chart.js';
+import {chart, heading, hitRate, missing, pending, percent} from './chart.js';
 import {model, query} from './model.js';
 import {count, duration, h, projectLink, size, sum, tile} from './format.js';
 
@@ -20,7 +20,7 @@ function table(kind, rows, name, note) {
 /** @param {string} [text] The number of days. */
 export function usage(text) {
   const days = spans.find(span => `${span}` === text) ?? 30, result = query(`live/usage?days=${days}`, {ttl: 30e3});
-  /** @type {Row & {days: {start: number, slots: number}[], teams?: Row[], projects?: Row[], projectCount?: number} | undefined} */
+  /** @type {Row & {days: {start: number, slots: number}[], teams?: Row[], projects?: Row[], projectCount?: number, missing?: string} | undefined} */
   const answer = result?.answer;
   const head = h('div.head', h('h1', 'Usage'), h('nav.actions', spans.map(span => h('a', {'href': `#usage/${span}`, 'aria-current': span === days}, span > 1 ? `${span} days` : 'Today'))));
   if (!answer) return [head, pending(result)];
@@ -29,7 +29,7 @@ export function usage(text) {
   const members = model.members;
   const slots = sum(members.filter(member => member.state === 'alive'), (/** @type {{slots?: number}} */ member) => member.slots);
   return [
-    head, h('p', `The finished builds ${model.scope === '/' ? 'of all teams' : `in ${model.scope}`} since ${dates.format(answer.days[0].start)}, UTC.`),
+    head, missing(answer), h('p', `The finished builds ${model.scope === '/' ? 'of all teams' : `in ${model.scope}`} since ${dates.format(answer.days[0].start)}, UTC.`),
     h('div.tiles', tile(`${answer.builds}`, `builds, of which ${answer.failed} failed`), tile(duration(answer.cpu), 'of CPU time'),
       tile(percent(hitRate(answer)), 'of the steps were cache hits'),
       tile(count(Math.max(...answer.days.map(day => day.slots)), 'slot'), `needed at the peak; the cluster has ${slots} now`)),

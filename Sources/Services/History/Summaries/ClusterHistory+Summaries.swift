@@ -22,9 +22,11 @@ extension ClusterHistory {
         return try await summaries.using { try $0.builds(selection, for: viewer) }
     }
 
+    package var missingSummaries: String? { summaries.missing }
+
     private func catchUp() async throws {
         guard store.limits.keepsSummaries else { return }
-        await summaries.readBucketOnce()
+        await summaries.readOthersOnce()
         let outlines: [HistoryEntry] = await outlines(noOlderThan: .zero)
         let lacking: [HistoryEntry] = try await summaries.using { try $0.lacking(among: outlines) }
         let wanted: [String] = lacking.filter { !$0.isDeleted }.suffix(Self.fetchedMax).map(\.reference)

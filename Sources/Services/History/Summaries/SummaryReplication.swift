@@ -20,6 +20,8 @@ package final class SummaryReplication: NodeComponent {
     private static let service: PeerService = PeerService("build-summaries", priority: .prefetch)
     private static let interval: Duration = .seconds(60)
     private static let timeout: Duration = .seconds(30)
+    /// The interval until one fetch from a peer has succeeded.
+    private static let firstInterval: Duration = .seconds(5)
     private static let stopTimeout: Duration = .seconds(5)
     private static let rowsMax: Int = 1_024
     private static let versionsMax: Int = 16_384
@@ -31,6 +33,9 @@ package final class SummaryReplication: NodeComponent {
     private let logger: Logger
     private let count: Atomic<Int> = Atomic(0)
     private let hasPeer: Promise<Void> = Promise()
+    /// Fulfilled after the first attempt to fetch from a peer.
+    private let hasAsked: Promise<Void> = Promise()
+    private let hasFetched: Atomic<Bool> = Atomic(false)
     /// Held while summaries are neither with the records nor in the store.
     private let collecting: Mutex<Void> = Mutex(())
 
@@ -49,13 +54,13 @@ package final class SummaryReplication: NodeComponent {
     package func memberChanged(_ change: MemberChange) async { if !dialer.livePeerIDs.isEmpty { hasPeer.fulfil(()) } }
 
     package func run() async {
-        // A new node does not wait for the interval, because the nodes that it replaces may leave soon.
-        _ = try? await withTimeout(Self.interval) { [hasPeer] in try await hasPeer.value }
+        await pause()
         while !Task.isCancelled {
             if records.limits.keepsSummaries, let peer = dialer.livePeerIDs.randomElement() {
                 do { try await fetch(from: peer) } catch {
                     logger.debug("cannot fetch summaries of builds", metadata: ["error": "\(error)"])
                 }
+                hasAsked.fulfil(())
             }
             await maintain()
             if bucket?.hasRead == false || Int.random(in: 0...dialer.livePeerIDs.count) == 0 {
@@ -63,8 +68,30 @@ package final class SummaryReplication: NodeComponent {
                     logger.debug("cannot keep summaries of builds in the bucket", metadata: ["error": "\(error)"])
                 }
             }
-            try? await Task.sleep(for: Self.interval)
+            await pause()
         }
+    }
+
+    /// A new node does not wait for the interval, because the nodes that it replaces may leave soon.
+    private func pause() async {
+        guard hasAsked.outcome != nil || hasPeer.outcome != nil && !lacksPeers else {
+            _ = try? await withTimeout(Self.interval) { [hasPeer] in try await hasPeer.value }
+            return
+        }
+        try? await Task.sleep(for: lacksPeers ? Self.firstInterval : Self.interval)
+    }
+
+    private var lacksPeers: Bool {
+        records.limits.keepsSummaries && !hasFetched.load(ordering: .relaxed) && !dialer.livePeerIDs.isEmpty
+    }
+
+    /// Says which summaries the node has not read since its start.
+    var missing: String? {
+        let sources: [String] = [lacksPeers ? "other nodes" : nil, bucket?.hasRead == false ? "the bucket" : nil]
+            .compactMap(\.self)
+        guard !sources.isEmpty else { return nil }
+        return "older builds may be missing, because this node has not yet read the summaries of "
+            + sources.joined(separator: " and ")
     }
 
     package func stop(leaving: Bool) async {
@@ -72,8 +99,9 @@ package final class SummaryReplication: NodeComponent {
         _ = try? await withTimeout(Self.stopTimeout) { try await self.bucket?.exchange(with: self, allDays: false) }
     }
 
-    /// Reads the bucket for a query that comes before the first interval has ended.
-    func readBucketOnce() async {
+    /// Waits for a peer's summaries and reads the bucket, for a query that comes soon after the start.
+    func readOthersOnce() async {
+        if lacksPeers { _ = try? await withTimeout(Self.firstInterval) { [hasAsked] in try await hasAsked.value } }
         guard let bucket, !bucket.hasRead else { return }
         _ = try? await withTimeout(Self.timeout) { try await bucket.exchange(with: self) }
     }
@@ -111,6 +139,7 @@ package final class SummaryReplication: NodeComponent {
                 try await using { try $0.add(entries, at: UnixTime.now()) }
             }
         }
+        hasFetched.store(true, ordering: .relaxed)
     }
 
     private func versions(_ request: Request.OneOf_Request, at peer: PeerID) async throws -> [Int64: Int64] {

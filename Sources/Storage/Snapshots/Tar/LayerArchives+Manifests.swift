@@ -11,7 +11,10 @@ extension LayerArchives {
     package func manifest(
         ofArchiveOf layer: Digest, latest: Int64?, attributes: PackedAttributes
     ) throws -> LayerManifest {
-        try LayerManifest(entries: store.manifest(of: layer).entries.map { $0.archived(latest: latest, attributes) })
+        try LayerManifest(
+            entries: store.manifest(of: layer).entries.map {
+                $0.archived(latest: latest, allAttributes: attributes == .all)
+            })
     }
 
     /// Returns the entries of an archive; nil unless it has that diff ID, and `exportTar` would write the same bytes for them.
@@ -53,18 +56,6 @@ extension LayerArchives {
             listed.update(TarWriter.header(member))
         }
         return listed.finish() == headers.finish() ? manifest : nil
-    }
-}
-
-extension LayerEntry {
-    /// The entry with its time clamped to `latest`, in Unix seconds, and with the selected attributes.
-    func archived(latest: Int64?, _ selected: PackedAttributes) -> LayerEntry {
-        var entry = self
-        if let latest, !isWhiteout { entry.modified = min(modified, FileTime(seconds: latest)) }
-        if selected == .capabilities {
-            entry.attributes.removeAll { !$0.name.elementsEqual("security.capability".utf8) }
-        }
-        return entry
     }
 }
 

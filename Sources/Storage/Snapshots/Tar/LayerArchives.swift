@@ -120,7 +120,9 @@ package struct LayerArchives: Sendable {
             hasher.update(bytes)
             try sink(bytes)
         }
-        for entry in ArchiveListing.order(of: manifest).map({ $0.archived(latest: latest, attributes) }) {
+        for entry in ArchiveListing.order(of: manifest).map({
+            $0.archived(latest: latest, allAttributes: attributes == .all)
+        }) {
             for member in ArchiveListing.members(of: entry) {
                 try TarWriter.header(member).withUnsafeBytes { try write($0) }
                 headerWritten(member)
