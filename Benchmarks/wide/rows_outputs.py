@@ -3,7 +3,7 @@ from functools import partial
 
 from rows_builds import chain
 from wide_bench import FRESH, Bench, Row, Side, edit, variants
-from wide_machines import S3, shell, unique
+from wide_machines import S3, SERVICES, shell, unique
 
 EPOCH = "--build-arg SOURCE_DATE_EPOCH=1"
 # Scripts that make the directory `app` from the output $out.
@@ -98,8 +98,9 @@ def remote_cache(bench: Bench, kind: str) -> None:
         registry = f"type=registry,ref={bench.registry}/out/SIDE:cache{word}"
         s3 = f"type=s3,bucket=cache,region=us-east-1,prefix={word}SIDE/,endpoint_url=http://{S3},use_path_style=true"
         folder = f"{bench.lab.work}/cache/{word}SIDE"
+        gha = f"type=gha,url_v2=http://{SERVICES}/{word}SIDE/,version=2,token={bench.lab.token}"
         source, target = {
-            "registry": (registry, registry + ",mode=max"), "s3": (s3, s3 + ",mode=max"),
+            "registry": (registry, registry + ",mode=max"), "s3": (s3, s3 + ",mode=max"), "gha": (gha, gha + ",mode=max"),
             "local": (f"type=local,src={folder}", f"type=local,dest={folder},mode=max"),
             "inline": (f"{bench.registry}/out/SIDE:{word}", "type=inline")}[kind]
         exports = f"{bench.push(tag=word)} --cache-to {target}"

@@ -3,7 +3,9 @@
 A ROW is a shell pattern for names of the form WORK[.CLIENT][@PLACE]. The client is stock buildx unless it is named:
 `connect` is buildx through `peerbuild connect`, and `own` is `peerbuild build`; buildkitd gets buildx in both. The place
 is one daemon on a Unix socket unless it is named: `far` has TLS, with the client and a registry with passwords 20 ms
-away, and `three` has three nodes, which get the builds in turn, against one buildkitd.
+away, and `three` has three nodes, which get the builds in turn, against one buildkitd. These places have TLS too:
+`token` has a registry with bearer tokens, `scope` a client with a cache scope, `bucket` a node with a cache bucket, and
+`rootless` daemons without privileges.
 
 Both sides have default settings and the same runtime. Each daemon has a new ext4 on a loop device, and a network of its
 own. Contexts, outputs and the registry take up to 8 GB of memory.
@@ -19,16 +21,18 @@ from pathlib import Path
 
 import rows_builds
 import rows_files
+import rows_further
 import rows_outputs
 import wide_inputs
 import wide_report
 from wide_bench import Bench, Row
 from wide_machines import CommandError, Lab
 
-ROWS: list[Row] = rows_builds.ROWS + rows_files.ROWS + rows_outputs.ROWS
+ROWS: list[Row] = rows_builds.ROWS + rows_files.ROWS + rows_outputs.ROWS + rows_further.ROWS
 PROGRAMS: dict[str, str] = {
     "buildx": "/usr/libexec/docker/cli-plugins/docker-buildx", "buildkitd": "buildkitd", "buildctl": "buildctl",
-    "frontend": "dockerfile-frontend", "minio": "minio", "runtime": "crun", "go": "go"}
+    "frontend": "dockerfile-frontend", "minio": "minio", "runtime": "crun", "go": "go",
+    "docker": "docker", "dockerd": "dockerd", "compose": "docker-compose", "syft": "syft", "rootlesskit": "rootlesskit"}
 
 
 def absolute(path: str) -> str:

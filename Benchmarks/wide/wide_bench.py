@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 
 from images import OCI
 from processes import output, wait_for
-from wide_machines import OURS, REGISTRY, SECURE_REGISTRY, THEIRS, Lab, Machine, shell, unique
+from wide_machines import OURS, REGISTRY, SECURE_REGISTRY, THEIRS, TOKEN_REGISTRY, Lab, Machine, shell, unique
 
 Value = TypeVar("Value")
 # A digest of the names, modes, owners and contents below the working directory.
@@ -153,7 +153,7 @@ class Bench:
 
     @property
     def registry(self) -> str:
-        return SECURE_REGISTRY if self.row.place == "far" else REGISTRY
+        return {"far": SECURE_REGISTRY, "token": TOKEN_REGISTRY}.get(self.row.place, REGISTRY)
 
     def upload(self, image: str, reference: str) -> None:
         shell(f"skopeo copy --dest-tls-verify=false oci:{self.lab.inputs}/images/{image} docker://{REGISTRY}/{reference}")

@@ -17,6 +17,11 @@ FRONTEND: dict[str, object] = {"Entrypoint": ["/bin/frontend"], "Labels": {
     "moby.buildkit.frontend.network.none": "true",
     "moby.buildkit.frontend.caps": ",".join(
         "moby.buildkit.frontend." + name for name in ("inputs", "subrequests", "contexts", "gitquerystring"))}}
+SCAN = """{
+    echo '{"_type": "https://in-toto.io/Statement/v0.1", "predicateType": "https://spdx.dev/Document", "predicate":'
+    HOME=/tmp SYFT_CHECK_FOR_APP_UPDATE=false syft scan -q "dir:$BUILDKIT_SCAN_SOURCE" -o spdx-json
+    echo '}'; } >"$BUILDKIT_SCAN_DESTINATION/sbom.spdx.json"
+"""
 # Thirteen commits, each of which changes one Go file in 200.
 HISTORY = """
     mkdir tree; cd tree; tar -xf "$inputs/app.tar"; git init -qb main; git config gc.auto 0
@@ -92,8 +97,12 @@ def prepare(options: argparse.Namespace) -> None:
     script("go.tar", "tar -C \"$1\" -chf made --hard-dereference --transform 's,^[.],usr/local/go,' .",
            output(options.go, "env", "GOROOT").decode().strip())
     script("frontend.tar", 'mkdir -p r/bin; cp "$1" r/bin/frontend; tar -C r -cf made .', options.frontend)
+    script("ssh.tar", r"mkdir -p r/usr/bin; cp /usr/bin/{find,ssh-add} r/usr/bin; ldd r/usr/bin/* | grep -o '/lib\S*' |"
+           " sort -u | xargs cp -L --parents -t r; tar -C r -cf made .")
+    script("scanner.tar", 'mkdir -p r/usr/bin; cp "$1" r/usr/bin/syft; tar -C r -cf made .', options.syft)
     image("debian", "debian.tar")
-    for name, archive in {"slim": "tools.tar", "files": "many.tar", "headers": "headers.tar", "go": "go.tar"}.items():
+    image("scanner", "debian.tar", "scanner.tar", config={"Entrypoint": ["/bin/sh", "-ec", SCAN]})
+    for name, archive in {"slim": "tools.tar", "files": "many.tar", "headers": "headers.tar", "go": "go.tar", "ssh": "ssh.tar"}.items():
         image(name, "busybox.tar", archive)
     image("layers", "busybox.tar", more=small_layers(inputs / "headers.tar"))
     image("frontend", "frontend.tar", config=FRONTEND)

@@ -20,10 +20,13 @@ from pathlib import Path
 
 from link import IFF_NO_PI, TUNSETIFF
 from processes import wait_for
+from wide_services import make_token, serve
 
 OURS, THEIRS = "peerbuild", "buildkitd"
 HUB = "10.99.0.1"
 REGISTRY, SECURE_REGISTRY, WEB, S3 = f"{HUB}:5000", f"{HUB}:5443", f"{HUB}:8000", f"{HUB}:9000"
+TOKEN_REGISTRY, SERVICES = f"{HUB}:5001", f"{HUB}:8001"
+UNPRIVILEGED = "setpriv --reuid=nobody --regid=nogroup --clear-groups"
 # From linux/if_tun.h.
 IFF_TAP, IFF_VNET_HDR, TUNSETOFFLOAD, TUN_F_CSUM_TSO4 = 0x0002, 0x4000, 0x400454D0, 0x3
 ONE_WAY_SECONDS = 0.01
@@ -106,19 +109,28 @@ class Lab:
             ip link set lo up; ip link add hub address 02:00:00:00:00:01 up type bridge; ip address add {HUB}/24 dev hub
             echo nameserver {HUB} >resolv.conf; mount --bind resolv.conf /etc/resolv.conf
             PEERBUILD_CONTEXT_DIR=$PWD/unused {options.peerbuild} init --out keys {HUB} {hosts}
+            {options.peerbuild} cert issue --ca-dir keys --name team --role build --scope team/main --out keys/team
+            {options.peerbuild} keygen | install -m 600 /dev/stdin keys/bucket
+            openssl req -x509 -newkey rsa:2048 -noenc -subj /CN=bench -keyout keys/token.key -out keys/token.crt
+            mknod -m 666 tun c 10 200; mount --bind tun /dev/net/tun
+            echo nobody:200000:65536 >subordinate; for kind in u g; do mount --bind subordinate /etc/sub${{kind}}id; done
             htpasswd -cbBC4 passwords bench {password}""")
+        self.token = make_token("keys/token.key", "keys/token.crt", ["base", f"out/{OURS}", f"out/{THEIRS}"])
+        Process(target=serve, args=[SERVICES, self.token], daemon=True).start()
         login = base64.b64encode(f"bench:{password}".encode()).decode()
-        Path("docker/config.json").write_text(json.dumps({"auths": {SECURE_REGISTRY: {"auth": login}}}))
+        Path("docker/config.json").write_text(json.dumps({"auths": dict.fromkeys([SECURE_REGISTRY, TOKEN_REGISTRY], {"auth": login})}))
         Path("daemon.toml").write_text(
             f'[registry."{REGISTRY}"]\nhttp = true\n[registry."{SECURE_REGISTRY}"]\nca = ["{self.work}/keys/ca.pem"]\n'
-            f'[registry."docker.io"]\nmirrors = ["{REGISTRY}"]\n')
+            f'[registry."{TOKEN_REGISTRY}"]\nhttp = true\n[registry."docker.io"]\nmirrors = ["{REGISTRY}"]\n')
         self.start_registry(REGISTRY, {}, {})
         self.start_registry(
             SECURE_REGISTRY, {"tls": {"certificate": "keys/node/tls/cert.pem", "key": "keys/node/tls/key.pem"}},
             {"auth": {"htpasswd": {"realm": "bench", "path": "passwords"}}})
+        self.start_registry(TOKEN_REGISTRY, {}, {"auth": {"token": {
+            "realm": f"http://{SERVICES}/token", "service": "bench", "issuer": "bench", "rootcertbundle": "keys/token.crt"}}})
         spawn(f"git daemon --export-all --base-path={self.work} --listen={HUB}")
         spawn(f"busybox httpd -f -p {WEB} -h web")
-        wait_for(lambda: all(map(is_listening, [REGISTRY, SECURE_REGISTRY, WEB])), "the start of the servers")
+        wait_for(lambda: all(map(is_listening, [REGISTRY, SECURE_REGISTRY, TOKEN_REGISTRY, SERVICES, WEB])), "the start of the servers")
 
     def start_registry(self, address: str, http: dict[str, object], more: dict[str, object]) -> None:
         Path(f"{address}.yml").write_text(json.dumps({
@@ -155,7 +167,7 @@ class Machine:
         self.root, self.enter = self.home / "root", f"nsenter --net=/run/netns/{self.name}"
         self.daemon: subprocess.Popen[bytes] | None = None
         self.proxy: subprocess.Popen[bytes] | None = None
-        self.has_builder = False
+        self.has_builder, self.pid = False, 0
         disk = lab.inputs / f"disk-{unique()}"
         # The loop device goes with its mount.
         shell(f"""truncate -s 100G {disk}; mkfs.ext4 -q -E nodiscard,assume_storage_prezeroed=1 {disk}
@@ -175,9 +187,13 @@ class Machine:
         keys = lab.work / "keys"
         self.socket = f"{self.host}:1234" if place else f"{self.home}/socket"
         self.address = ("tcp://" if place else "unix://") + self.socket
-        self.client_tls = tls(keys / "client")
+        client = keys / ("team" if place == "scope" else "client")
+        self.client_tls = tls(client)
         self.client_flags = f"--addr {self.address} {self.client_tls}"
-        self.driver_flags = f"--driver-opt cacert={keys}/client/ca.pem,cert={keys}/client/cert.pem,key={keys}/client/key.pem" * bool(place)
+        self.driver_flags = f"--driver-opt cacert={client}/ca.pem,cert={client}/cert.pem,key={client}/key.pem" * bool(place)
+        if place == "rootless":
+            shell(f"cp -r {keys} {self.home}; mkdir {self.home}/run; chown -R nobody:nogroup {self.home}")
+            keys = self.home / "keys"
         common = f"--config {lab.work}/daemon.toml --root {self.root} --addr {self.address} {tls(keys / 'node/tls')}"
         if side == THEIRS:
             # BuildKit's image decompresses with unpigz.
@@ -188,6 +204,13 @@ class Machine:
             if place == "three":
                 self.command += f" --bind {self.host}:7946 --cluster-key-file {keys}/node/key --drain-timeout 0s"
                 self.command += f" --join {seed.host}:7946" if seed else ""
+            if place == "bucket":
+                lab.start_s3()
+                self.command = (f"env AWS_ENDPOINT_URL=http://{S3} AWS_REGION=us-east-1 {self.command}"
+                                f" --cache-bucket s3://cache/{unique()} --cache-bucket-key-file {keys}/bucket")
+        if place == "rootless":
+            self.command = (f"{UNPRIVILEGED} env HOME={self.home} USER=nobody XDG_RUNTIME_DIR={self.home}/run"
+                            f" {options.rootlesskit * (side == THEIRS)} {self.command}")
 
     def start(self) -> None:
         """Returns when the daemon has answered a client."""
@@ -198,6 +221,11 @@ class Machine:
                 raise CommandError((self.home / "log").read_text()[-1500:])
             time.sleep(0.002)
         self.lab.call(f"{self.lab.options.buildctl} {self.client_flags} debug workers")
+        self.pid = self.daemon.pid
+        if self.command.startswith(UNPRIVILEGED):
+            # A rootless daemon is the largest of several processes with its arguments.
+            found = shell(f"pgrep -d, -f -- '^[^ ]* (node )?--config .*--root {self.root} '").strip()
+            self.pid = int(shell(f"ps -o pid= --sort=-rss -p {found}").split()[0])
 
     def stop(self) -> None:
         if self.daemon:
@@ -222,14 +250,14 @@ class Machine:
 
     def cpu_seconds(self) -> float:
         # The CPU clock of another process (clock_getcpuclockid(3)).
-        return time.clock_gettime(~self.daemon.pid << 3 | 2) if self.daemon else 0
+        return time.clock_gettime(~self.pid << 3 | 2) if self.daemon else 0
 
     def reset_peak_memory(self) -> None:
         if self.daemon:
-            Path(f"/proc/{self.daemon.pid}/clear_refs").write_text("5")
+            Path(f"/proc/{self.pid}/clear_refs").write_text("5")
 
     def peak_megabytes(self) -> float:
-        status = Path(f"/proc/{self.daemon.pid}/status").read_text() if self.daemon else "VmHWM: 0"
+        status = Path(f"/proc/{self.pid}/status").read_text() if self.daemon else "VmHWM: 0"
         return int(status.split("VmHWM:")[1].split()[0]) / 1000
 
     def close(self) -> None:

@@ -11,6 +11,8 @@ from wide_machines import OURS, THEIRS
 GROUPS: dict[str, tuple[str, float]] = {
     "all rows": ("", 0.5), "unchanged builds": ("unchanged|-again|^syntax|^check|^provenance", 0.65),
     "20 ms away": ("@far", 0.6), "peerbuild build": (r"\.own", 0.4)}
+# The rows of rows_further.py, which count toward none of these groups.
+FURTHER = "^(load|compose|sbom|ssh|cache-gha)|@(token|scope|bucket|rootless)"
 COLUMNS, COLUMN_WIDTH, LABEL_WIDTH, LINE_HEIGHT, UNIT_WIDTH = 3, 340, 190, 14, 80
 
 
@@ -47,8 +49,9 @@ def report(results: Path, chart: str | None) -> bool:
             memory = f"{our_memory / their_memory:.2f}" if their_memory else ""
             print(f"| {name} | {len(sides[OURS])} | {theirs:.3g} s | {ours:.3g} s | {ratios[name]:.2f} | {memory} |")
     is_met = True
-    for title, (pattern, target) in GROUPS.items():
-        if group := [ratio for name, ratio in ratios.items() if re.search(pattern, name)]:
+    for title, (pattern, target) in [*GROUPS.items(), ("further rows", (FURTHER, 0.5))]:
+        if group := [ratio for name, ratio in ratios.items()
+                     if re.search(pattern, name) and (pattern == FURTHER or not re.search(FURTHER, name))]:
             mean = statistics.geometric_mean(group)
             is_met &= mean <= target
             print(f"{title}: geometric mean {mean:.2f} of {len(group)}, target {target}: {'met' if mean <= target else 'MISSED'}")
