@@ -436,7 +436,8 @@ let package = Package(
             "ControlAPITests",
             [
                 "Admission", "Authorization", "CacheMap", "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection",
-                "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SeedFixtures", "SourcePolicies",
+                "GoFormats", "GRPCTransport", "ImageDiff", "Interfaces", "LLB", "OCI", "Protos", "SeedFixtures",
+                "SourcePolicies",
                 "Tasks", "Telemetry", "Transfer", grpcCore, logging, protobuf,
             ]),
         tests(

@@ -252,12 +252,35 @@ import Transfer
         }
     }
 
-    @Test func `a guest's many contexts do not evict that of its team`() async throws {
+    @Test func `the directories of a bake of fifty targets are all remembered`() async throws {
         try await Self.with { sources, _, directory in
+            let client = Self.client(of: directory, sharedKey: "key")
+            for number in Array(0..<150) + [0] { _ = try await Self.tree(sources, client, [], name: "\(number)") }
+            #expect(client.syncs.last == [])
+        }
+    }
+
+    @Test(arguments: [-5, 0, 5])
+    func `a large file has one digest, whatever size was listed for it`(error: Int64) async throws {
+        try await Self.with { _, snapshots, _ in
+            let staged = try StagedLayer(in: snapshots, chargedTo: nil)
+            defer { staged.remove() }
+            let bytes = (0..<1_200_000).map { UInt8(truncatingIfNeeded: $0 > 900_000 ? 0 : $0 &* $0 >> 7) }
+            var file = staged.file(expectedSize: Int64(bytes.count) + error)
+            for start in stride(from: 0, to: bytes.count, by: 32_768) {
+                try bytes[start...].prefix(32_768).withUnsafeBytes { try staged.write($0, at: file.size, to: &file) }
+            }
+            #expect(try staged.finish(file) == staged.add(bytes))
+        }
+    }
+
+    @Test func `a guest's many contexts do not evict that of its team`() async throws {
+        try await Self.with { _, snapshots, directory in
+            let sources = try LocalSources(root: directory + ".contexts", snapshots: snapshots, entriesMax: 8)
             let (main, client) = (try #require(CacheScope("shop/main")), Self.client(of: directory, sharedKey: "key"))
             _ = try await Self.tree(sources, client, ["small"], scope: main)
             let guest = try #require(CacheScope("shop/main/pr-1"))
-            for number in 0..<LocalSources.entriesMax {
+            for number in 0..<8 {
                 _ = try await Self.tree(sources, client, ["small"], name: "\(number)", scope: guest)
             }
             _ = try await Self.tree(sources, client, ["small"], scope: main)

@@ -11,8 +11,8 @@ final class ContextTransfer: DirectorySink {
     /// Returns the content that each listed file is known to have, by index; the layers that name it stay pinned.
     typealias Search = @Sendable ([LayerEntry], [ListedEntry]) async throws -> [Int: LayerEntry.Kind]
 
-    /// The number of large files that wait to be hashed after the transfer; each has an open descriptor.
-    private static let unhashedMax = 32
+    /// The number of files that are hashed while they arrive; BuildKit's clients send four at once.
+    private static let hashingMax: Int = 8
 
     private struct State {
         var listed: [ListedEntry] = []
@@ -24,7 +24,6 @@ final class ContextTransfer: DirectorySink {
         /// The content that the sampled files should have.
         var sampled: [Int: LayerEntry.Kind] = [:]
         var arriving: [Int: StagedLayer.File] = [:]
-        var unhashed: [Int: StagedLayer.File] = [:]
     }
 
     private let staged: StagedLayer
@@ -92,8 +91,6 @@ final class ContextTransfer: DirectorySink {
     func nextRequests() async throws -> [Int] {
         let wanted = state.withLock { exchange(&$0.wanted, with: []) }
         guard wanted.isEmpty else { return wanted }
-        // The client need not wait for the other files.
-        try await hash(state.withLock { state in state.unhashed.filter { state.sampled[$0.key] != nil } })
         return state.withLock { state in
             // If a sample differs, the last sync was of another directory.
             let isSame = state.sampled.allSatisfy { state.entries[$0.key].kind == $0.value }
@@ -103,37 +100,26 @@ final class ContextTransfer: DirectorySink {
 
     func receive(_ bytes: UnsafeRawBufferPointer, of index: Int) throws {
         try state.withLock { state in
-            var file = state.arriving.removeValue(forKey: index) ?? StagedLayer.File()
+            var file = state.arriving.removeValue(forKey: index) ?? newFile(for: index, state)
             if !bytes.isEmpty {
                 try staged.write(bytes, at: file.size, to: &file)
                 state.arriving[index] = file
-            } else if file.isLarge {
-                state.unhashed[index] = file
-                guard state.unhashed.count > Self.unhashedMax,
-                    let smallest = state.unhashed.min(by: { $0.value.size < $1.value.size })
-                else { return }
-                state.unhashed[smallest.key] = nil
-                state.entries[smallest.key].kind = try staged.finish(smallest.value)
             } else {
                 state.entries[index].kind = try staged.finish(file)
             }
         }
     }
 
-    private func hash(_ files: [Int: StagedLayer.File]) async throws {
-        for (index, file) in files {
-            let kind = try await BlockingThread.run { [staged] in try staged.finish(file) }
-            state.withLock { state in
-                state.entries[index].kind = kind
-                state.unhashed[index] = nil
-            }
+    private func newFile(for index: Int, _ state: State) -> StagedLayer.File {
+        guard state.arriving.count < Self.hashingMax, case .file(let size, _) = state.listed[index].kind else {
+            return StagedLayer.File()
         }
+        return staged.file(expectedSize: size)
     }
 
     /// Stores the layer once the transfer has ended.
     func seal() async throws -> LayerDescriptor {
-        try await hash(state.withLock(\.unhashed))
-        return try await BlockingThread.run { [self] in
+        try await BlockingThread.run { [self] in
             var (state, inodes) = (state.withLock { exchange(&$0, with: State()) }, [[UInt8]: Int]())
             for (index, link) in state.listed.enumerated() {
                 guard case .hardlink(let first) = link.kind else { continue }

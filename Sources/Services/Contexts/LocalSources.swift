@@ -15,8 +15,6 @@ internal import Transfer
 ///
 /// Each has an empty directory below `root`, whose attributes name the layer and record its use.
 package actor LocalSources {
-    /// The most remembered directories; the team with the most loses its least recently used one.
-    static let entriesMax = 64
     /// A smaller directory of a client without a shared key is not remembered: resending it is fast and safe.
     static let keylessEntriesMin = 256
     static let keylessBytesMin: Int64 = 4 << 20
@@ -40,6 +38,7 @@ package actor LocalSources {
 
     private struct Entry {
         var layer: Digest
+        var scope: CacheScope
         /// When its files were last known to be intact, in Unix nanoseconds.
         var checked: Int64 = 0
         var lastUsed: UInt64 = 0
@@ -84,6 +83,10 @@ package actor LocalSources {
     }
 
     private let root: String
+    /// The most remembered directories; the team with the most loses its least recently used one.
+    ///
+    /// A build has about three: its Dockerfile, its ignore file and its context.
+    private let entriesMax: Int
     private let snapshots: SnapshotStore
     private let scopes: LiveSetting<ScopePolicies>
     /// Nil outside a node.
@@ -99,8 +102,9 @@ package actor LocalSources {
     package init(
         root: String, snapshots: SnapshotStore, cluster: Cluster? = nil, integrity: StoreIntegrity? = nil,
         scopes: LiveSetting<ScopePolicies> = LiveSetting(ScopePolicies()),
-        revocation: @escaping @Sendable (CacheScope) -> Int64 = { _ in 0 }
+        entriesMax: Int = 1_024, revocation: @escaping @Sendable (CacheScope) -> Int64 = { _ in 0 }
     ) throws {
+        self.entriesMax = entriesMax
         self.revocation = revocation
         self.scopes = scopes
         self.cluster = cluster
@@ -112,7 +116,8 @@ package actor LocalSources {
             let path = root + "/" + name
             let value = try? ExtendedAttributes.value(of: Self.layerAttribute, at: path, shown: path)
             if let layer = value.flatMap({ Digest(bytes: $0) }), snapshots.contains(layer) {
-                directories[name] = Entry(layer: layer)
+                let scope: CacheScope = CacheScope(PersistentDirectory(path: path).scopePath) ?? .root
+                directories[name] = Entry(layer: layer, scope: scope)
             } else {
                 FileTree.remove(path)
             }
@@ -228,7 +233,7 @@ package actor LocalSources {
     /// The source's last layer on this node, and its last one with the same patterns.
     private func earlier(than sync: Sync) -> [Entry] {
         let prefix = sync.isKeyless ? sync.name : sync.source.hex
-        let latest = directories.filter { $0.key.hasPrefix(prefix) }
+        let latest = directories.lazy.filter { $0.key.hasPrefix(prefix) }
             .max { ($0.value.lastUsed, $0.key) < ($1.value.lastUsed, $1.key) }
         return [latest?.value, latest?.key == sync.name ? nil : directories[sync.name]].compactMap(\.self)
     }
@@ -249,12 +254,12 @@ package actor LocalSources {
         }
         directory.recordUse(text, at: UnixTime.seconds)
         uses += 1
-        directories[sync.name] = Entry(layer: layer.id, checked: checked, lastUsed: uses)
-        guard directories.count > Self.entriesMax else { return }
-        let teams = Dictionary(grouping: directories) {
-            scopes.current.owner(of: CacheScope(PersistentDirectory(path: root + "/" + $0.key).scopePath) ?? .root).team
+        directories[sync.name] = Entry(layer: layer.id, scope: sync.scope, checked: checked, lastUsed: uses)
+        guard directories.count > entriesMax else { return }
+        let teams = Dictionary(grouping: Dictionary(grouping: directories, by: \.value.scope)) {
+            scopes.current.owner(of: $0.key).team
         }
-        let largest = teams.values.max { $0.count < $1.count } ?? []
+        let largest = teams.values.map { $0.flatMap(\.value) }.max { $0.count < $1.count } ?? []
         if let oldest = largest.min(by: { ($0.value.lastUsed, $0.key) < ($1.value.lastUsed, $1.key) }) {
             remove(oldest.key)
         }

@@ -194,7 +194,10 @@ package struct LayerPacker: Sendable {
         if let created = layer.created { return Timestamp(unixNanoseconds: created).rfc3339 }
         guard !layer.isLazy else { return nil }
         let entries: [LayerEntry] = try loader.snapshots.manifest(of: layer.id).entries
-        let newest: FileTime = entries.reduce(FileTime()) { $1.isWhiteout ? $0 : max($0, $1.modified) }
+        var newest: FileTime = FileTime()
+        for index in entries.indices where entries[index].modified > newest && !entries[index].isWhiteout {
+            newest = entries[index].modified
+        }
         return Timestamp(seconds: newest.seconds, nanoseconds: newest.nanoseconds).rfc3339
     }
 }

@@ -3,6 +3,7 @@ internal import Interfaces
 internal import OCI
 internal import Snapshots
 internal import Synchronization
+internal import Tasks
 internal import Transfer
 
 /// Computes BuildKit's content digests, and keeps them for later builds because they cost a second read of the files.
@@ -13,7 +14,7 @@ final class BuildKitDigestCache: Sendable {
     /// About 10 MB.
     private static let filesMax: Int = 50_000
     /// The read buffer size.
-    private static let pieceBytes: Int = 8 << 20
+    private static let pieceBytes: Int = 4 << 20
 
     /// By the hash of the scope and of all arguments.
     private let selections: Mutex<BoundedCache<Digest, Digest>> = Mutex(BoundedCache(capacity: selectionsMax))
@@ -59,11 +60,20 @@ final class BuildKitDigestCache: Sendable {
         guard case .file(let size, _) = node.kind else { return Digest.of(header) }
         var hasher: DigestHasher = DigestHasher()
         hasher.update(header)
-        for offset in stride(from: 0, to: size, by: pieceBytes) {
-            try Task.checkCancellation()
-            let range: Range<Int64> = offset..<min(size, offset + Int64(pieceBytes))
-            hasher.update(try LayerVerifier(of: snapshots).read(node, range: range))
+        let read: @Sendable (Int64) throws -> [UInt8] = {
+            try LayerVerifier(of: snapshots).read(node, range: $0..<min(size, $0 + Int64(pieceBytes)))
         }
+        var piece: [UInt8] = size > 0 ? try read(0) : []
+        for offset in stride(from: Int64(pieceBytes), to: size, by: pieceBytes) {
+            try Task.checkCancellation()
+            // Verifying the next piece takes as long as hashing this one.
+            let next: BlockingThread.Pending<Result<[UInt8], any Error>> = BlockingThread.compute {
+                Result { try read(offset) }
+            }
+            hasher.update(piece)
+            piece = try next.wait().get()
+        }
+        hasher.update(piece)
         return hasher.finish()
     }
 }

@@ -15,12 +15,22 @@ package final class StagedLayer: Sendable {
     package struct File: Sendable {
         fileprivate var buffer: [UInt8] = []
         fileprivate var spilled: (name: [UInt8], descriptor: FileDescriptor)?
+        fileprivate var hashing: Hashing?
         package fileprivate(set) var size: Int64 = 0
 
         package init() {}
+    }
 
-        /// Whether `finish` has to read it from the disk, which takes a while.
-        package var isLarge: Bool { spilled != nil }
+    /// Hashes a large file while it is written.
+    // @unchecked: like the file's descriptor, it is used by one writer at a time.
+    fileprivate final class Hashing: @unchecked Sendable {
+        let size: Int64
+        var chunker: ContentChunker?
+
+        init(size: Int64, _ checksums: ChecksumCache) {
+            self.size = size
+            chunker = ContentChunker(size: size, hashRanges: checksums.recording(ParallelWork.hash))
+        }
     }
 
     /// What a file costs its cache scope in addition to its content: half a block, on average.
@@ -49,11 +59,20 @@ package final class StagedLayer: Sendable {
         try makeDirectory(path)
     }
 
+    /// Returns a file that `finish` need not read again if it gets this size; it takes up to 4 MiB of memory.
+    package func file(expectedSize size: Int64) -> File {
+        var file: File = File()
+        if size > Self.bufferBytesMax { file.hashing = Hashing(size: size, store.checksums) }
+        return file
+    }
+
     /// Writes bytes at `offset`, which is at or after the end of the file; a gap is a hole.
     ///
     /// - Throws: `SnapshotError`; `DiskShareError`.
     package func write(_ bytes: UnsafeRawBufferPointer, at offset: Int64, to file: inout File) throws {
         try charged.add(Int64(bytes.count))
+        if offset != file.size || offset + Int64(bytes.count) > file.hashing?.size ?? 0 { file.hashing = nil }
+        file.hashing?.chunker?.update(bytes)
         file.size = offset + Int64(bytes.count)
         guard file.size > Self.bufferBytesMax else {
             file.buffer += repeatElement(0, count: Int(offset) - file.buffer.count)
@@ -69,6 +88,11 @@ package final class StagedLayer: Sendable {
             var chunker = ContentChunker(size: file.size, hashRanges: store.checksums.recording(ContentChunker.hash))
             file.buffer.withUnsafeBytes { chunker.update($0) }
             return try finish(file, as: chunker.finish())
+        }
+        if let hashing = file.hashing, hashing.size == file.size,
+            let content = hashing.chunker.take()?.finish()
+        {
+            return try finish(file, as: content)
         }
         try StagedFiles.extend(spilled.descriptor, to: file.size, path)
         let hash = store.checksums.recording(ParallelWork.hash)
