@@ -115,6 +115,12 @@ extension EndToEnd {
                 #expect(
                     mixed.contains("0 added, 0 removed, 1 changed") && mixed.contains(/\+3B +1 +changed +\/n\b/),
                     "\(mixed)")
+                for (arguments, error) in [
+                    (["./none.tar", unpushed], "no file or directory ./none.tar"),
+                    ([archive, archive, "--platform", "linux/s390x"], "no image for linux/s390x"),
+                ] {
+                    #expect(try await b.command(["diff"] + arguments).errors.contains(error))
+                }
                 #expect(try await output("diff", unpushed, archive).contains(/-3B +1 +changed +\/n\b/))
             }
         }

@@ -92,6 +92,9 @@ import Transfer
         #expect(
             FileChanges(from: Self.image([]), to: second).groups.map(\.path) == ["/app/data/model", "/app/modules/"])
         #expect(FileChanges(from: Self.image([]), to: second, below: "app/modules/m1/").groups.map(\.files) == [1])
+        let listed = FileChanges(from: Self.image([]), to: second, below: "/app/modules")
+        #expect(listed.groups.count > 10 && listed.groups.allSatisfy { $0.files == 1 } && listed.missingPath == nil)
+        #expect(FileChanges(from: second, to: second, below: "app/mod").missingPath == "/app/mod")
     }
 
     @Test func `repeated files name their directory, and only known caches get a hint`() throws {

@@ -12,7 +12,7 @@ struct DiffCommand: AsyncParsableCommand {
     static let configuration: CommandConfiguration = CommandConfiguration(
         commandName: "diff", abstract: "Show what changed between two images",
         discussion:
-            "A tag stands for the last build that had it. Only the layers that the cluster lacks are downloaded."
+            "A tag stands for the last build that had it. Layers that one of the named builds has are not downloaded."
     )
 
     @OptionGroup var flags: ImageAnalysisFlags

@@ -76,6 +76,7 @@ struct ImageAnalysisFlags: ParsableArguments {
         if let build = try await build(named: name, at: connection) {
             return NamedImage(build: build.ref, location: location(of: build))
         }
+        guard !FileManager.default.fileExists(atPath: name) else { return NamedImage(location: name) }
         guard name.contains(where: { "/:".contains($0) }), !name.hasPrefix("sha256:") else {
             throw CommandError(
                 "the history has no build or image \(Terminal.escaped(name)); see `peerbuild history ls`, or add the image's tag"
@@ -98,7 +99,8 @@ struct ImageAnalysisFlags: ParsableArguments {
     }
 
     private static func isLocal(_ name: String) -> Bool {
-        name.contains("://") || name.contains { "./".contains($0) } && FileManager.default.fileExists(atPath: name)
+        name.contains("://") || ImageLocation.isPath(name)
+            || name.contains { "./".contains($0) } && FileManager.default.fileExists(atPath: name)
     }
 
     /// Returns the build with such a reference, or else the newest successful one with that digest or tag.

@@ -59,7 +59,11 @@ actor ImageDownloads {
         let image: StoredImage = try await reading(location) {
             let credentials: DockerConfig = try BuildRunner.credentials(ProcessInfo.processInfo.environment)
             let store: any ImageStore = try await ImageLocation.store(location, config: config, credentials, scratch)
-            return try await StoredImage(in: store, platform: platform, readsProvenance: false)
+            let image: StoredImage = try await StoredImage(in: store, platform: platform, readsProvenance: false)
+            if let platform, (platform.os, platform.architecture) != (image.platform.os, image.platform.architecture) {
+                throw StoredImageError.noPlatform(platform, [image.platform.description])
+            }
+            return image
         }
         images[location] = image
         return image

@@ -10,6 +10,9 @@ internal import Registry
 
 /// Opens an image that a user has named.
 enum ImageLocation {
+    /// Whether a name starts as no registry reference does.
+    static func isPath(_ name: String) -> Bool { ["/", "./", "../"].contains(where: name.hasPrefix) }
+
     /// Opens a file or directory with that name if there is one, or else a registry; `config` is a node's file.
     static func store(
         _ image: String, config: String?, _ credentials: DockerConfig, _ scratch: ScratchDirectories
@@ -21,6 +24,9 @@ enum ImageLocation {
         if status != nil || image.hasPrefix(layout) {
             let layout: ImageLayout = try ImageLayout(name)
             return LayoutStore(directory: layout.directory, root: layout.digest)
+        }
+        guard !isPath(name) else {
+            throw CommandError("there is no file or directory \(Terminal.escaped(name)); name an OCI layout or archive")
         }
         let text: String = String(name.trimmingPrefix("docker-image://"))
         let reference: Reference

@@ -5,6 +5,8 @@ package struct FileChanges: Sendable {
     package private(set) var timesOnly: Int = 0
     /// The change of the size of the files that later layers delete or replace.
     package let hiddenBytes: Int64
+    /// The path that was asked for, if neither image has it.
+    package let missingPath: String?
 
     /// Compares the files at or below a path; an empty one is the root.
     package init(from first: ImageFiles, to second: ImageFiles, below path: String = "") {
@@ -32,6 +34,9 @@ package struct FileChanges: Sendable {
             files[FileGroup.Origin(change: .removed, step: first.steps[old.layer]), default: []].append(
                 (path, -old.bytes))
         }
-        groups = FileGroup.groups(of: files)
+        groups = FileGroup.groups(of: files, byName: root.parent != nil)
+        let exists: Bool =
+            root.parent == nil || [first, second].contains { $0.visible.keys.contains(where: root.contains) }
+        missingPath = exists ? nil : root.description
     }
 }

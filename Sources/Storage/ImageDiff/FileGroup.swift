@@ -23,11 +23,14 @@ package struct FileGroup: Sendable, Hashable {
     package let bytes: Int64
 
     /// Sums the files of each origin; the largest group comes first.
-    static func groups(of files: [Origin: [File]]) -> [FileGroup] {
+    ///
+    /// With `byName`, no group has several names of the directory that has all files of its origin.
+    static func groups(of files: [Origin: [File]], byName: Bool = false) -> [FileGroup] {
         files.flatMap { origin, files -> [FileGroup] in
             let total: Int64 = files.reduce(0) { $0 + abs($1.bytes) }
             let large: Int64 = max(1, (total + parts - 1) / parts)
-            return split(files.sorted { $0.path < $1.path }[...], large: large, origin)
+            let sorted: ArraySlice<File> = files.sorted { $0.path < $1.path }[...]
+            return (byName ? children(of: sorted) : [sorted]).flatMap { split($0, large: large, origin) }
         }.sorted {
             (-abs($0.bytes), -$0.files, $0.path, $0.origin.step) < (-abs($1.bytes), -$1.files, $1.path, $1.origin.step)
         }

@@ -43,10 +43,12 @@ package struct LayoutStore: ImageStore {
         try FileManager.default.createDirectory(atPath: blobs, withIntermediateDirectories: true)
         var reader = TarReader(ArchiveStream(try OpenFile(path), .detected))
         var index: [UInt8] = []
+        var isDockerArchive: Bool = false
         while let entry = try reader.next() {
             guard entry.kind == .file else { continue }
             var name = String(decoding: entry.name, as: UTF8.self)
             if name.hasPrefix("./") { name.removeFirst(2) }
+            if name == "manifest.json" { isDockerArchive = true }
             if name == "index.json", index.isEmpty, entry.size <= Self.documentBytesMax {
                 try reader.content(of: entry) { piece, _ in index.append(contentsOf: piece) }
             } else if name.hasPrefix("blobs/sha256/"), let digest = Digest(hex: name.dropFirst("blobs/sha256/".count)) {
@@ -58,6 +60,7 @@ package struct LayoutStore: ImageStore {
                 try reader.content(of: entry) { piece, _ in try handle.write(contentsOf: Data(piece)) }
             }
         }
+        guard !index.isEmpty || !isDockerArchive else { throw StoredImageError.dockerArchive(path) }
         guard let root = try? JSONDecoder().decode(ImageIndex.self, from: Data(index)).manifests.first else {
             throw StoredImageError.noImage(path)
         }

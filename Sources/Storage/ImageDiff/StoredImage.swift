@@ -90,6 +90,7 @@ package enum StoredImageError: Error, Hashable, CustomStringConvertible {
     case corrupt(Digest, String)
     case missing(Digest)
     case noImage(String)
+    case dockerArchive(String)
     case noArchive(String, String)
     case noProvenance
 
@@ -102,6 +103,8 @@ package enum StoredImageError: Error, Hashable, CustomStringConvertible {
         case .noProvenance:
             "it has no provenance attestation: build it with --provenance=mode=max"
         case .noArchive(let place, let why): "\(place) is not a readable image archive: \(why)"
+        case .dockerArchive(let place):
+            "it has Docker's older format: convert it with `skopeo copy docker-archive:\(place) oci-archive:NEW.tar`"
         case .noImage(let place): "\(place) contains no image: expected an OCI layout"
         }
     }

@@ -10,6 +10,19 @@ import Transfer
 
 /// The file digests in the keys of a remote cache.
 @Suite struct VertexKeysTests {
+    @Test(arguments: [0, 4 << 20, 8 << 20 + 1]) func `a file of several pieces is hashed whole`(size: Int) throws {
+        let directory = FileManager.default.temporaryDirectory.path + "/peerbuild-keys-" + UUID().uuidString
+        try FileManager.default.createDirectory(atPath: directory + "/layer", withIntermediateDirectories: true)
+        defer { FileTree.remove(directory) }
+        var content = Data(count: size)
+        for offset in stride(from: 0, to: size, by: 1 << 20) { content[offset] = UInt8(offset >> 20 + 1) }
+        try content.write(to: URL(fileURLWithPath: directory + "/layer/f"))
+        let store = try SnapshotStore(root: directory + "/store")
+        let tree = try store.tree(of: LayerChain([store.importDirectory(directory + "/layer")]))
+        let node = try #require(tree.node(at: Array("f".utf8)))
+        #expect(try BuildKitDigestCache.digest(of: node, header: [7], in: store) == Digest.of([7] + [UInt8](content)))
+    }
+
     @Test func `a file whose name is not UTF-8 is hashed itself, until its task is cancelled`() async throws {
         let directory = FileManager.default.temporaryDirectory.path + "/peerbuild-keys-" + UUID().uuidString
         let root = directory + "/layer"

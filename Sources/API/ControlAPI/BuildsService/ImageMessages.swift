@@ -32,8 +32,11 @@ extension Peerbuild_V1_DiffResponse {
         timesOnly = UInt64(changes.timesOnly)
         groups = changes.groups.prefix(Peerbuild_V1_FileGroup.countMax).map(Peerbuild_V1_FileGroup.init)
         groupsLeftOut = UInt32(clamping: changes.groups.count - groups.count)
+        if let path = changes.missingPath {
+            notes = ["neither image has \(path); --path follows no symbolic link and no .."]
+        }
         guard changes.hiddenBytes != 0 else { return }
-        notes = [
+        notes += [
             "the layers also have \(ByteSize.format(abs(changes.hiddenBytes))) \(changes.hiddenBytes > 0 ? "more" : "less") "
                 + "in files that later steps delete or replace; `peerbuild waste` lists those"
         ]

@@ -179,7 +179,7 @@ struct ImageQuery: Sendable {
             ? report.images[0] : report.images.first { $0.platform == (platform.isEmpty ? .host : wanted)?.description }
         guard let found else {
             let names: String = report.images.map(\.platform).joined(separator: ", ")
-            throw BuildError("build \(reference) has images for \(names); choose one with --platform")
+            throw BuildError("build \(reference) has images only for \(names); choose one of those with --platform")
         }
         let names: [String: String] = Dictionary(report.vertices.map { ($0.digest, $0.name) }) { first, _ in first }
         let stored: StoredImage? = await RecordedDocuments.image(

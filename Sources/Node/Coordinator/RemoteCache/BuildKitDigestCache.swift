@@ -63,6 +63,7 @@ final class BuildKitDigestCache: Sendable {
         let read: @Sendable (Int64) throws -> [UInt8] = {
             try LayerVerifier(of: snapshots).read(node, range: $0..<min(size, $0 + Int64(pieceBytes)))
         }
+        try Task.checkCancellation()
         var piece: [UInt8] = size > 0 ? try read(0) : []
         for offset in stride(from: Int64(pieceBytes), to: size, by: pieceBytes) {
             try Task.checkCancellation()
