@@ -1,3 +1,4 @@
+import Authorization
 import Foundation
 import GRPCCore
 import ImageDiff
@@ -27,10 +28,18 @@ import Transfer
     @Test(arguments: [0, 12_000]) func `a layer arrives whole, in messages of a bounded size`(count: Int) throws {
         let sent = layer(files: count)
         let messages = sent.listings(diffID: diffID)
-        var listings = LayerListings()
+        var listings = LayerListings(from: .build)
         for message in messages { try listings.add(message) }
         let received = listings.layers[diffID]?.files
         #expect(received == sent.files && messages.count == (count == 0 ? 1 : 3))
+    }
+
+    @Test func `a client that may not build cannot test guesses of files`() {
+        let error = #expect(throws: RPCError.self) {
+            var listings = LayerListings(from: .read)
+            try listings.add(layer(files: 1).listings(diffID: diffID)[0])
+        }
+        #expect(error?.code == .failedPrecondition)
     }
 
     @Test func `entries out of range are refused`() throws {
@@ -42,7 +51,7 @@ import Transfer
             var listing = layer(files: 1).listings(diffID: diffID)[0]
             change(&listing.entries[0])
             #expect(throws: RPCError.self) {
-                var listings = LayerListings()
+                var listings = LayerListings(from: .build)
                 try listings.add(listing)
             }
         }
@@ -52,7 +61,7 @@ import Transfer
         var listing = layer(files: 1).listings(diffID: diffID)[0]
         listing.entries[0].attributes = [Data(), Data(count: 4 << 20)]
         func accepted() -> Int {
-            var listings = LayerListings()
+            var listings = LayerListings(from: .build)
             return (0..<200).prefix { _ in (try? listings.add(listing)) != nil }.count
         }
         for _ in 0..<2 { #expect(accepted() == 127) }

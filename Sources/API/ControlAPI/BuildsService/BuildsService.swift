@@ -181,12 +181,13 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     func diff(
         request: RPCAsyncSequence<Peerbuild_V1_DiffRequest, any Error>, context: ServerContext
     ) async throws -> Peerbuild_V1_DiffResponse {
-        try await answering(context) { builds in
+        let role: Role = try context.client.role
+        return try await answering(context) { builds in
             // A client that stops sending must not keep the memory for listings.
             let timeout: RPCError = RPCError(code: .deadlineExceeded, message: "the diff has not ended in 3 minutes")
             return try await withTimeout(.seconds(180), orThrow: timeout) {
                 var first: Peerbuild_V1_DiffRequest?
-                var listings: LayerListings = LayerListings()
+                var listings: LayerListings = LayerListings(from: role)
                 for try await message in request {
                     for listing in message.listings { try listings.add(listing) }
                     first = first ?? message

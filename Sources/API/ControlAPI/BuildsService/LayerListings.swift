@@ -1,3 +1,4 @@
+internal import Authorization
 internal import FoundationEssentials
 internal import GRPCCore
 package import ImageDiff
@@ -18,10 +19,19 @@ struct LayerListings: ~Copyable {
 
     private(set) var layers: [Digest: LayerFiles] = [:]
     private var bytes: Int = 0
+    private let role: Role
+
+    init(from role: Role) { self.role = role }
 
     deinit { Self.usedBytes.subtract(bytes, ordering: .relaxed) }
 
     mutating func add(_ listing: Peerbuild_V1_LayerListing) throws {
+        // A list tests a guess of a file's content, which otherwise takes a build.
+        guard role >= .build else {
+            throw RPCError(
+                code: .failedPrecondition,
+                message: "comparing a build with downloaded layers needs the role build, unless both images are pushed")
+        }
         let cost: Int = listing.entries.reduce(Self.bytesPerFile) { $0 + Self.bytesPerFile + $1.variableBytes }
         bytes += cost
         guard Self.usedBytes.add(cost, ordering: .relaxed).newValue <= Self.bytesMax else {
